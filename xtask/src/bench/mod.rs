@@ -109,7 +109,7 @@ pub fn bench(options: &BenchOptions) -> Result<()> {
         bail!("unknown benchmark {unknown}: expected one of {}", known());
     }
     machine::install_packages()?;
-    machine::build()?;
+    machine::build_with_tests(&[])?;
     machine::install_extension(&Binaries::locate())?;
     let bench = Bench::prepare(options)?;
     let mut figures = Figures::to(options.json.as_deref())?;

@@ -14,7 +14,7 @@ use deployment::{
 use super::BenchOptions;
 use super::psql::{fill, number};
 use crate::report;
-use crate::setup::cargo;
+use crate::setup::build_with_tests;
 
 const RECEIVERS: u32 = 6;
 /// Number of receivers that a commit waits for.
@@ -211,14 +211,7 @@ pub fn copy_tree(server: &Server, from: &Path, to: &Path) -> Result<()> {
 
 /// Builds a benchmark's driver, a program in the tests' crate, and returns its path.
 pub fn build_driver(name: &str) -> Result<PathBuf> {
-    run(&mut cargo(&[
-        "build",
-        "--release",
-        "--package",
-        "pg-quorum-tests",
-        "--bin",
-        name,
-    ]))?;
+    build_with_tests(&[name])?;
     Ok(Binaries::locate().ours.join(name))
 }
 

@@ -42,3 +42,18 @@ pub fn build() -> Result<()> {
         "pg_quorum",
     ]))
 }
+
+/// Like [`build`], with the features that dependencies have in tests, and with more `programs`. Otherwise, tests and benchmarks
+/// would build most crates twice.
+///
+/// # Errors
+/// The build fails.
+pub fn build_with_tests(programs: &[&str]) -> Result<()> {
+    report::step("Building (cargo build --release --workspace)");
+    // Any one test brings in the features of all dev-dependencies.
+    let mut command = cargo(&["build", "--release", "--workspace", "--lib", "--test", "harness"]);
+    for program in ["quorumd", "quorumctl"].iter().chain(programs) {
+        command.args(["--bin", program]);
+    }
+    run(&mut command)
+}

@@ -6,7 +6,7 @@ mod extension_packages;
 mod packages;
 mod postgres_source;
 
-pub use build::{build, cargo};
+pub use build::{build, build_with_tests, cargo};
 pub use extension::install_extension;
 pub use extension_packages::install_extension_packages;
 pub use packages::install_packages;

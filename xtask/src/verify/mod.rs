@@ -55,7 +55,7 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
     let mut is_built = false;
     for suite in &chosen {
         if suite.needs_servers() && !is_built {
-            setup::build()?;
+            setup::build_with_tests(&[])?;
             setup::install_extension(&Binaries::locate())?;
             is_built = true;
             if let Some(patient) = &mut patient {
