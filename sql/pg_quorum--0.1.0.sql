@@ -21,6 +21,11 @@ CREATE FUNCTION segment_states(
     OUT append_p99_us bigint, OUT pages_served bigint) RETURNS SETOF record
   LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'segment_states_wrapper';
 
+CREATE FUNCTION replica_states(
+    OUT name text, OUT state text, OUT read_point pg_lsn, OUT lag_bytes bigint, OUT lag_ms double precision,
+    OUT holds integer, OUT priority integer, OUT host text, OUT port integer, OUT compute text) RETURNS SETOF record
+  LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'replica_states_wrapper';
+
 CREATE FUNCTION counters(OUT name text, OUT value bigint) RETURNS SETOF record
   LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'counters_wrapper';
 
@@ -60,6 +65,11 @@ CREATE VIEW segments AS
          s.pages_served, s.address, s.segment, s.message
     FROM segment_states() s;
 COMMENT ON VIEW segments IS 'the six segments of the volume, as this server sees them';
+
+CREATE VIEW replicas AS
+  SELECT r.name, r.state, r.read_point, r.lag_bytes, r.lag_ms, r.holds, r.priority, r.host, r.port, r.compute
+    FROM replica_states() r;
+COMMENT ON VIEW replicas IS 'the running read replicas of the volume, as the storage nodes list them';
 
 CREATE VIEW stat AS
   SELECT max(c.value) FILTER (WHERE c.name = 'wal_bytes_shipped') AS wal_bytes_shipped,
@@ -109,7 +119,7 @@ COMMENT ON VIEW latency IS 'waits since the server''s start; bucket n of the his
 -- Everyone may call prewarm, which checks the privilege to read the relation.
 REVOKE ALL ON ALL FUNCTIONS IN SCHEMA @extschema@ FROM PUBLIC;
 GRANT USAGE ON SCHEMA @extschema@ TO PUBLIC;
-GRANT EXECUTE ON FUNCTION volume_state(), segment_states(), counters(), latencies(), cache_state() TO pg_monitor;
+GRANT EXECUTE ON FUNCTION volume_state(), segment_states(), replica_states(), counters(), latencies(), cache_state() TO pg_monitor;
 GRANT EXECUTE ON FUNCTION durable_lsn(), wait_for_lsn(pg_lsn, interval) TO PUBLIC;
 GRANT EXECUTE ON FUNCTION prewarm(regclass, text, bigint, bigint) TO PUBLIC;
-GRANT SELECT ON volume, segments, stat, cache, latency TO pg_monitor;
+GRANT SELECT ON volume, segments, replicas, stat, cache, latency TO pg_monitor;

@@ -31,6 +31,10 @@ static ATTACH_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(60);
 static MAX_UNSHIPPED_MB: GucSetting<i32> = GucSetting::<i32>::new(256);
 static MAX_UNINDEXED_MB: GucSetting<i32> = GucSetting::<i32>::new(32);
 static STALE_READS_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(600);
+static LEASE_MS: GucSetting<i32> = GucSetting::<i32>::new(1500);
+static FAILOVER_PRIORITY: GucSetting<i32> = GucSetting::<i32>::new(1);
+static FOLLOW_WRITER: GucSetting<bool> = GucSetting::<bool>::new(true);
+static ADVERTISE_HOST: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static CACHE_SIZE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
 static MIN_FREE_SPACE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
 
@@ -49,7 +53,7 @@ const OLDEST_SERVER: u64 = 150_013;
 const NEWEST_TESTED_SERVER: u64 = 150_018;
 
 /// Forced for every process and after every reload, whatever the configuration files say.
-const HELD: [(&str, &str); 8] = [
+const HELD: [(&str, &str); 9] = [
     ("fsync", "on"),
     ("wal_sync_method", "fdatasync"),
     ("full_page_writes", "off"),
@@ -59,6 +63,8 @@ const HELD: [(&str, &str); 8] = [
     ("recovery_prefetch", "off"),
     // A replica that lags behind loses its position at the nodes.
     ("recovery_min_apply_delay", "0"),
+    // A server changes its role by a crash restart.
+    ("restart_after_crash", "on"),
 ];
 
 /// Whether the setting is forced, so that `ALTER SYSTEM` may not change it.
@@ -149,7 +155,7 @@ pub fn define() {
     GucRegistry::define_int_guc(
         c"pg_quorum.stale_reads_timeout",
         c"How long statements are still answered after the last sign of life from the storage nodes' write quorum.",
-        c"After that they fail, because another server may have taken the volume. 0 means forever.",
+        c"After that they fail, because another server may have taken the volume. A writer with replicas answers only as long as its lease lasts. 0 turns both limits off.",
         &STALE_READS_TIMEOUT_S,
         0,
         i32::MAX,
@@ -206,6 +212,68 @@ pub fn define() {
         GucContext::Sighup,
         GucFlags::UNIT_MB,
     );
+    define_for_failovers();
+}
+
+fn define_for_failovers() {
+    GucRegistry::define_int_guc(
+        c"pg_quorum.lease",
+        c"How long the storage nodes treat this server as alive after its last message, while it is the writer.",
+        c"After that, a replica may take the volume.",
+        &LEASE_MS,
+        1000,
+        600_000,
+        GucContext::Postmaster,
+        GucFlags::UNIT_MS,
+    );
+    GucRegistry::define_int_guc(
+        c"pg_quorum.failover_priority",
+        c"The priority of this replica when the writer is lost.",
+        c"The replica with the highest priority becomes the writer. With 0, it does so only if it is ordered to.",
+        &FAILOVER_PRIORITY,
+        0,
+        u16::MAX.into(),
+        GucContext::Sighup,
+        GucFlags::default(),
+    );
+    GucRegistry::define_bool_guc(
+        c"pg_quorum.follow_writer",
+        c"Replaces host and port in primary_conninfo with those of the volume's current writer.",
+        c"Turn this off to get the log from another replica.",
+        &FOLLOW_WRITER,
+        GucContext::Sighup,
+        GucFlags::default(),
+    );
+    GucRegistry::define_string_guc(
+        c"pg_quorum.advertise_host",
+        c"The host name or address at which replicas reach this server.",
+        c"If it is empty, an entry of listen_addresses is used, or the machine's name for a wildcard.",
+        &ADVERTISE_HOST,
+        GucContext::Postmaster,
+        GucFlags::default(),
+    );
+}
+
+pub fn lease() -> Duration {
+    Duration::from_millis(LEASE_MS.get().unsigned_abs().into())
+}
+
+pub fn failover_priority() -> u32 {
+    FAILOVER_PRIORITY.get().unsigned_abs()
+}
+
+pub fn follow_writer() -> bool {
+    FOLLOW_WRITER.get()
+}
+
+/// Returns the host at which replicas reach this server. `None`: it follows from `listen_addresses`.
+pub fn advertise_host() -> Option<String> {
+    Some(text(&ADVERTISE_HOST)).filter(|host| !host.is_empty())
+}
+
+/// Whether this server can connect to a writer, and so becomes a replica when another compute has the volume.
+pub fn can_follow() -> bool {
+    !config::get("primary_conninfo").is_empty()
 }
 
 /// Returns the addresses of the storage nodes, as `host:port`.

@@ -6,6 +6,7 @@ use pgrx::datum::Interval;
 use pgrx::iter::TableIterator;
 use pgrx::pg_sys::Oid;
 use pgrx::{name, pg_extern};
+use quorum::succession::ServerReport;
 use types::{BLOCK_SIZE, Lsn};
 
 use crate::pg::{cache_files, config, presence_file, prewarm as pg_prewarm, wal};
@@ -109,6 +110,40 @@ fn segment_states() -> TableIterator<
             report.append_p50_us.cast_signed(),
             report.append_p99_us.cast_signed(),
             report.pages_served.cast_signed(),
+        )
+    }))
+}
+
+#[pg_extern]
+#[allow(clippy::type_complexity)] // a row of named columns
+fn replica_states() -> TableIterator<
+    'static,
+    (
+        name!(name, String),
+        name!(state, &'static str),
+        name!(read_point, PgLsn),
+        name!(lag_bytes, i64),
+        name!(lag_ms, f64),
+        name!(holds, i32),
+        name!(priority, i32),
+        name!(host, Option<String>),
+        name!(port, i32),
+        name!(compute, String),
+    ),
+> {
+    let servers = shared::state().succession.servers().into_iter();
+    TableIterator::new(servers.filter(ServerReport::is_replica).map(|replica| {
+        (
+            replica.name.clone(),
+            replica.state_name(),
+            pg_lsn(replica.read_point),
+            replica.lag_bytes.cast_signed(),
+            replica.lag_ms(),
+            replica.holds.cast_signed(),
+            replica.priority.cast_signed(),
+            replica.host,
+            replica.port.into(),
+            replica.compute.to_string(),
         )
     }))
 }

@@ -219,13 +219,37 @@ impl Cluster {
         self.create_directory("compute", port, &[])
     }
 
-    /// Creates a read replica of the cluster's server, with `quorumctl replica create`. It is not started.
+    /// Creates a read replica of the cluster's server, with `quorumctl replica create`. It is not started, and never
+    /// takes the volume by itself.
     ///
     /// # Panics
     /// If `quorumctl` fails.
     pub fn create_replica(&mut self) -> Server {
+        self.create_successor(0)
+    }
+
+    /// Like [`Cluster::create_replica`], with a priority for failovers.
+    ///
+    /// # Panics
+    /// If `quorumctl` fails.
+    pub fn create_successor(&mut self, priority: u16) -> Server {
         let primary = format!("host=127.0.0.1 port={} user=postgres", self.server.port);
-        self.create_directory("replica", free_ports(1), &["--primary", &primary])
+        self.create_directory(
+            "replica",
+            free_ports(1),
+            &["--primary", &primary, "--priority", &priority.to_string()],
+        )
+    }
+
+    /// Makes a running replica the writer and the cluster's server. Returns the former writer.
+    ///
+    /// # Panics
+    /// If the replica does not become the writer.
+    pub fn fail_over_to(&mut self, replica: Server) -> Server {
+        let address = format!("127.0.0.1:{}", replica.port);
+        deployment::capture(self.quorumctl().args(["failover", "--to", &address]))
+            .expect("quorumctl failover");
+        std::mem::replace(&mut self.server, replica)
     }
 
     /// Runs `quorumctl KIND create` with these flags.

@@ -82,12 +82,17 @@ impl Ledger {
 
     /// Starts clients. After an error they reconnect, however long that takes.
     pub fn start(&mut self, server: &Server, clients: u32) -> Load {
+        self.start_at(&format!("{}?connect_timeout=5", server.uri()), clients)
+    }
+
+    /// Like [`Ledger::start`], with a URI that may name several servers.
+    pub fn start_at(&mut self, uri: &str, clients: u32) -> Load {
         let shared = Arc::new(Shared::default());
         let threads = (0..clients)
             .map(|_| {
                 let session = Session {
                     number: self.next_session,
-                    uri: format!("{}?connect_timeout=5", server.uri()),
+                    uri: uri.to_owned(),
                     scale: self.scale,
                     shared: Arc::clone(&shared),
                 };

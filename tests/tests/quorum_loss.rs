@@ -162,7 +162,7 @@ fn reads_end_some_time_after_the_quorum_and_come_back_with_it() {
     );
     for statement in ["SELECT a FROM t", "COPY t TO STDOUT", "TABLE pg_class"] {
         let (code, message) = refusal(&mut reader, statement).expect("a refusal");
-        assert_eq!(code, "58000", "{message}");
+        assert_eq!(code, "57P03", "{message}");
         assert!(message.contains("no write quorum of storage nodes"), "{message}");
     }
     assert!(refusal(&mut in_transaction, "FETCH c").is_some());

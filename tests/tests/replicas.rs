@@ -164,16 +164,7 @@ fn a_replica_shows_what_its_writer_has_committed() {
     let expected = content(&mut writer);
     drop((writer, reader));
     cluster.server.kill_everything().expect("kill the writer");
-    let mut failover = cluster.quorumctl();
-    failover.args(["failover", "-D"]).arg(&replica.pgdata);
-    deployment::capture(&mut failover).expect("quorumctl failover");
-    replica.stop(ShutdownMode::Fast).expect("pg_ctl stop");
-    cluster.server = replica;
-    wait_for(
-        "the lease of the dead writer is over",
-        Duration::from_secs(60),
-        || cluster.server.start().is_ok(),
-    );
+    cluster.fail_over_to(replica);
     let mut writer = cluster.connect();
     assert_eq!(content(&mut writer), expected);
     sql::execute(&mut writer, "INSERT INTO t VALUES (5, 'promoted')");

@@ -82,6 +82,10 @@ impl NodeClient {
         v1::segment_client::SegmentClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
     }
 
+    pub fn succession(&self) -> v1::succession_client::SuccessionClient<Calls> {
+        v1::succession_client::SuccessionClient::new(self.calls())
+    }
+
     pub fn pages(&self) -> v1::pages_client::PagesClient<Calls> {
         v1::pages_client::PagesClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
     }

@@ -7,6 +7,7 @@
 //! * [`Appender`]: appends the log under that epoch
 //! * [`PageReader`], [`compute_image`], [`read_wal`], [`control_file`]: read what storage derives from the log
 //! * [`observe_volume`], [`HeldReadPoint`], [`PositionKeeper`]: read without taking the volume
+//! * [`Announcer`], [`ServerList`]: announce a server to the nodes, and list the servers of a volume
 //!
 //! Everything runs on the caller's tokio runtime, which may be a current-thread one. A connection's tasks live on the
 //! runtime that created it, so an appender and a page reader on two runtimes share nothing.
@@ -25,6 +26,7 @@ mod pages;
 mod probe;
 mod state;
 mod status;
+mod succession;
 mod take;
 
 pub use appender::{
@@ -45,6 +47,7 @@ pub use state::{
     redo_point,
 };
 pub use status::{NodeCounters, NodeStatus};
+pub use succession::{Announcer, NoQuorum, ServerList, lease_clock};
 pub use take::{
     EmptyVolume, OwnFiles, ReadyVolume, TakeError, TakeRequest, Taken, renew_volume, take_volume,
 };

@@ -34,5 +34,5 @@ pub use postgres_source::{PostgresSource, pg_isolation_regress, pg_regress};
 pub use process::{descendants, is_alive, is_alive_as, kill, wait_until_gone, wait_until_reaped};
 pub use root::as_root;
 pub use rustix::process::Signal;
-pub use server::{Server, ShutdownMode, StartFailed};
+pub use server::{Server, ShutdownMode, StartFailed, uri_of_all};
 pub use settings::Settings;

@@ -110,6 +110,20 @@ impl Server {
         self.account.own(&path)
     }
 
+    /// Returns the name under which the server announces itself, unless its `cluster_name` is set.
+    pub fn name(&self) -> String {
+        self.pgdata
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
+    }
+
+    /// Whether the directory is a replica's. A failover changes this.
+    pub fn is_replica(&self) -> bool {
+        self.pgdata.join("standby.signal").exists()
+    }
+
     pub fn exists(&self) -> bool {
         self.pgdata.join("PG_VERSION").exists()
     }
@@ -239,6 +253,18 @@ impl Server {
         }
         Ok(())
     }
+}
+
+/// Returns a URI with which clients find the right one of several servers. `session` is a value of `target_session_attrs`.
+pub fn uri_of_all<'a>(servers: impl IntoIterator<Item = &'a Server>, session: &str) -> String {
+    let hosts: Vec<String> = servers
+        .into_iter()
+        .map(|server| format!("127.0.0.1:{}", server.port))
+        .collect();
+    format!(
+        "postgresql://postgres@{}/postgres?target_session_attrs={session}&connect_timeout=2",
+        hosts.join(",")
+    )
 }
 
 fn postmaster_pid(pgdata: &Path) -> Option<u32> {

@@ -8,7 +8,6 @@
 //! PGDATA/pg_quorum/attach.json    the running epoch, written by attach, read by the link worker
 //! PGDATA/pg_quorum/import.json    the state of the cluster that is being imported
 //! PGDATA/pg_quorum/force          one-shot: the next attach takes the volume by force
-//! PGDATA/pg_quorum/takeover       one-shot: the next attach of a replica takes the volume
 //! PGDATA/pg_quorum/set_aside/     files of earlier runs that are being removed
 //! PGDATA/pg_quorum/tablespaces/   the tablespaces of a replica
 //! ```
@@ -26,12 +25,12 @@ mod read;
 mod write;
 
 pub use compute::{
-    ComputeIdentity, DirectoryContents, ImportNote, become_writer, clear_force, clear_takeover, is_forced,
-    is_replicas_directory, load_attachment, mark_tablespace, place_tripwire, request_force, request_takeover,
-    save_attachment, starts_as_replica, update_attachment,
+    ComputeIdentity, DirectoryContents, ImportNote, become_replica, become_writer, clear_force, is_forced,
+    load_attachment, mark_tablespace, place_tripwire, request_force, save_attachment, starts_as_replica,
+    update_attachment,
 };
 pub use create::{
-    AuthMethod, FollowedServer, NewDirectory, NewDirectoryError, OrdinaryDirectory, create_directory,
+    AuthMethod, NewDirectory, NewDirectoryError, OrdinaryDirectory, ReplicaSettings, create_directory,
     give_away,
 };
 pub use durable_file::{identity_of, write_atomically, write_durably};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A reading of a process's monotonic clock. Only leases depend on it; no safety rule does.
+/// A reading of a process's monotonic clock. Only leases and succession depend on it; no rule for the log does.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Monotonic(pub Duration);
 

@@ -60,13 +60,13 @@ enum Command {
     /// Create compute directories (PGDATA)
     #[command(subcommand)]
     Compute(compute::ComputeCommand),
-    /// Create read replicas
+    /// Create and list read replicas
     #[command(subcommand)]
     Replica(replica::ReplicaCommand),
     /// Create certificates and tokens for nodes and computes
     #[command(subcommand)]
     Pki(pki::PkiCommand),
-    /// Order a compute to take the volume from its owner at its next start
+    /// Make another server the volume's writer
     Failover(failover::FailoverCommand),
 }
 
@@ -110,7 +110,7 @@ fn run(cli: &Cli) -> Result<bool> {
             Command::Compute(command) => compute::run(&context, command).await,
             Command::Replica(command) => replica::run(&context, command).await,
             Command::Pki(command) => pki::run(&context, command),
-            Command::Failover(command) => failover::run(&context, command),
+            Command::Failover(command) => failover::run(&context, command).await,
         }
     })
 }

@@ -43,12 +43,7 @@ async fn attach(settings: &AttachSettings, reporter: &Reporter) -> Result<()> {
     if settings.is_replica {
         return open_replica(settings, &local_control.parsed, stages, reporter).await;
     }
-    let outcome = open_as_writer(settings, &local_control, stages, reporter).await;
-    // The order to a replica to take the volume is valid until the nodes have decided about it.
-    if !outcome.as_ref().is_err_and(|failure| failure.ends_with_nodes) {
-        pgdata::clear_takeover(&settings.pgdata).map_err(|error| Failure::new(error.to_string()))?;
-    }
-    outcome
+    open_as_writer(settings, &local_control, stages, reporter).await
 }
 
 async fn open_as_writer(

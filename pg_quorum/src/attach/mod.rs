@@ -2,7 +2,8 @@
 //!
 //! Every start of a writer takes the same path, under a new epoch: the first one, a start after a clean stop or a crash, the
 //! postmaster's crash restart, and a start on another machine. There is no redo pass. A replica's start does not take the
-//! volume (`open_replica`).
+//! volume (`open_replica`). A replica that takes over attaches as a writer, and a writer that finds the volume taken
+//! attaches as a replica if it can.
 //!
 //! A requested start fails if the nodes cannot be reached within `pg_quorum.attach_timeout`. The crash restart of a
 //! running server waits for its nodes as long as it takes, because no operator is watching it who would start the
@@ -28,6 +29,7 @@ mod room;
 mod slots;
 mod stages;
 mod take;
+mod takeovers;
 mod wal;
 mod warm;
 
@@ -36,16 +38,19 @@ use std::time::Duration;
 
 use client::Attachment;
 use pgdata::Result;
+use pgrx::PgLogLevel;
 use tls::TlsFiles;
 use types::VolumeId;
 
 use crate::pg::control_file::{CONTROL_FILE_BYTES, publish};
 use crate::pg::fork::{ChildEnd, pause, run_in_child};
+use crate::pg::listeners::SuspendedListeners;
 use crate::pg::{config, presence_file, server};
 use crate::shared::{self, LinkState, SegmentStatus};
 
 pub use pgdata::{Failure, Layout};
 use report::Report;
+pub use takeovers::is_takeover_suspended;
 pub use warm::{pass_on_note, renew_note};
 
 /// How long one attempt of a crash restart waits for the nodes. Each attempt logs what it is waiting for.
@@ -58,7 +63,7 @@ const RESTART_PAUSE: Duration = Duration::from_millis(500);
 pub enum Occasion {
     /// The server was started.
     Start,
-    /// A process of a running server has crashed.
+    /// A process of a running server has crashed, or the server changes its role.
     CrashRestart,
 }
 
@@ -81,10 +86,12 @@ pub struct AttachSettings {
     pub catalog_version: u32,
     /// Whether this server is a read replica.
     pub is_replica: bool,
+    /// Whether this server becomes a replica if another compute has the volume.
+    pub can_follow: bool,
 }
 
 impl AttachSettings {
-    fn current(occasion: Occasion) -> Result<AttachSettings> {
+    fn current(occasion: Occasion, is_replica: bool) -> Result<AttachSettings> {
         let tls = crate::settings::tls_files();
         Ok(AttachSettings {
             pgdata: server::data_directory(),
@@ -99,7 +106,8 @@ impl AttachSettings {
             },
             max_prepared_transactions: config::get_number("max_prepared_transactions"),
             catalog_version: server::catalog_version(),
-            is_replica: pgdata::starts_as_replica(&server::data_directory()),
+            is_replica,
+            can_follow: crate::settings::can_follow(),
         })
     }
 }
@@ -107,18 +115,42 @@ impl AttachSettings {
 /// Attaches to the volume. Called in the postmaster's `shmem_startup_hook`, after [`crate::shared::create`]. If this
 /// fails, a FATAL message ends the start.
 pub fn attach(occasion: Occasion) {
-    while let Err(failure) = try_attach(occasion) {
-        let tries_again = occasion == Occasion::CrashRestart && failure.ends_with_nodes;
-        if !tries_again {
-            report_fatal(failure);
-            return;
+    let listeners = SuspendedListeners::suspend();
+    let attached = attach_in_any_role(occasion);
+    let resumed = listeners
+        .resume()
+        .map_err(|error| Failure::new(format!("could not listen for connections again: {error}")));
+    if let Err(failure) = attached.and(resumed) {
+        report_failure(failure, PgLogLevel::FATAL);
+    }
+}
+
+fn attach_in_any_role(occasion: Occasion) -> Result<()> {
+    let pgdata = server::data_directory();
+    let mut takes_over = shared::take_takeover_order();
+    loop {
+        let is_replica = !takes_over && pgdata::starts_as_replica(&pgdata);
+        let Err(failure) = try_attach(occasion, is_replica) else {
+            return Ok(());
+        };
+        if std::mem::take(&mut takes_over) {
+            takeovers::note_failure();
+            pgdata::become_replica(&pgdata).map_err(|error| Failure::new(error.to_string()))?;
         }
-        pgrx::log!(
-            "pg_quorum: {failure}; the server will continue as soon as enough storage nodes can take part"
-        );
-        if !pause(RESTART_PAUSE) {
-            report_fatal(stop_requested());
-            return;
+        let wait = if !is_replica && pgdata::starts_as_replica(&pgdata) {
+            let message = format!("{failure}; this server goes on as a replica");
+            report_failure(Failure { message, ..failure }, PgLogLevel::LOG);
+            Duration::ZERO
+        } else if occasion == Occasion::CrashRestart && failure.ends_with_nodes {
+            pgrx::log!(
+                "pg_quorum: {failure}; the server will continue as soon as enough storage nodes can take part"
+            );
+            RESTART_PAUSE
+        } else {
+            return Err(failure);
+        };
+        if !pause(wait) {
+            return Err(stop_requested());
         }
     }
 }
@@ -127,9 +159,9 @@ fn stop_requested() -> Failure {
     Failure::new("attaching to the volume was interrupted by a stop request")
 }
 
-fn try_attach(occasion: Occasion) -> Result<()> {
-    let settings = AttachSettings::current(occasion)?;
-    let (pgdata, is_replica) = (settings.pgdata.clone(), settings.is_replica);
+fn try_attach(occasion: Occasion, is_replica: bool) -> Result<()> {
+    let settings = AttachSettings::current(occasion, is_replica)?;
+    let pgdata = settings.pgdata.clone();
     if is_replica {
         refuse_recovery_settings()?;
     }
@@ -194,6 +226,9 @@ fn adopt(pgdata: &Path, is_replica: bool) -> Result<()> {
     state.segments.publish(&members(&attachment));
     state.raise_read_floor(attachment.vdl);
     state.set_replica(is_replica);
+    state
+        .succession
+        .set_needs_lease(!is_replica && crate::settings::can_follow());
     state.set_link(LinkState::Starting);
     Ok(())
 }
@@ -221,7 +256,7 @@ fn load_attachment(pgdata: &Path) -> Result<Attachment> {
         .ok_or_else(|| Failure::new("attaching left no attach.json"))
 }
 
-fn report_fatal(failure: Failure) {
+fn report_failure(failure: Failure, level: PgLogLevel) {
     let mut report = pgrx::pg_sys::panic::ErrorReport::new(
         pgrx::PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
         format!("pg_quorum: {}", failure.message),
@@ -233,5 +268,5 @@ fn report_fatal(failure: Failure) {
     if let Some(hint) = failure.hint {
         report = report.set_hint(hint);
     }
-    report.report(pgrx::PgLogLevel::FATAL);
+    report.report(level);
 }

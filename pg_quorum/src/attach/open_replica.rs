@@ -6,7 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use client::{Attachment, ClientConfig, ObserveError, PositionKeeper, Transport, observe_volume, redo_point};
+use client::{
+    Attachment, CallError, ClientConfig, ObserveError, PositionKeeper, Transport, observe_volume, redo_point,
+};
 use pgdata::{ComputeIdentity, Failure, Keep, Layout, PgdataError, Result, TablespacePlace};
 use types::ComputeId;
 use wal::ControlFile;
@@ -33,17 +35,20 @@ pub async fn open_replica(
 ) -> Result<()> {
     let identity = forget_ownership(settings)?;
     let config = client_config(settings, &identity, reporter)?;
-    let keeper = keep_end_readable(&config, identity.compute).await?;
-    let attachment = keeper.attachment();
-    check_cluster(attachment, local_control)?;
-    stages.end("finding its end");
-    pgdata::save_attachment(&settings.pgdata, attachment).map_err(|error| Failure::new(error.to_string()))?;
-    let built = tokio::select! {
-        built = build(settings, attachment, local_control, &config.transport, &mut stages) => built?,
-        never = keep_on(&keeper) => never,
-    };
-    reporter.log(format!("{built} in {stages}"));
-    Ok(())
+    loop {
+        let keeper = keep_end_readable(&config, identity.compute).await?;
+        let attachment = keeper.attachment();
+        check_cluster(attachment, local_control)?;
+        stages.end("finding its end");
+        pgdata::save_attachment(&settings.pgdata, attachment)
+            .map_err(|error| Failure::new(error.to_string()))?;
+        let built = tokio::select! {
+            built = build(settings, attachment, local_control, &config.transport, &mut stages) => built?,
+            () = keep_on(&keeper) => continue,
+        };
+        reporter.log(format!("{built} in {stages}"));
+        return Ok(());
+    }
 }
 
 fn check_cluster(attachment: &Attachment, local_control: &ControlFile) -> Result<()> {
@@ -172,11 +177,17 @@ async fn keep_readable(keeper: &PositionKeeper) -> Option<Failure> {
     )
 }
 
-/// Repeats the request for as long as the directory is being built. The link worker then goes on with it.
-async fn keep_on(keeper: &PositionKeeper) -> ! {
+/// Repeats the request for as long as the directory is being built. The link worker then goes on with it. Returns if the nodes
+/// refuse, as they do when another writer has taken the volume in the meantime.
+async fn keep_on(keeper: &PositionKeeper) {
     loop {
         tokio::time::sleep(KEEP_EVERY).await;
-        // What has been lost shows in the next answers.
-        let _answers = keeper.keep_readable(keeper.attachment().vdl).await;
+        let answers = keeper.keep_readable(keeper.attachment().vdl).await;
+        let is_refused = answers
+            .iter()
+            .any(|answer| matches!(answer.outcome, Err(CallError::Refused(_))));
+        if is_refused && answers.iter().all(|answer| answer.outcome.is_err()) {
+            return;
+        }
     }
 }

@@ -11,6 +11,7 @@ use types::{Base, Lsn, Owner, VolumeId};
 
 use super::AttachSettings;
 use super::report::Reporter;
+use crate::pg::server;
 
 /// The directory's identity, and the volume that it holds now.
 pub struct HeldVolume {
@@ -30,7 +31,8 @@ pub struct LocalCluster {
 }
 
 /// Takes the volume under a new epoch. Creates it first if the nodes have none and this directory is to be imported.
-/// Leaves the volume alone if it would replace a cluster that exists only in this directory.
+/// Leaves the volume alone if it would replace a cluster that exists only in this directory. If another compute has the
+/// volume, fails, and makes the directory a replica's if the server can follow that compute.
 pub async fn take(
     settings: &AttachSettings,
     cluster: &LocalCluster,
@@ -77,6 +79,15 @@ pub async fn take(
             config,
             taken,
         }),
+        Err(error @ (TakeError::OwnerAlive { .. } | TakeError::Superseded { .. }))
+            if settings.can_follow && cluster.contents == DirectoryContents::Cache =>
+        {
+            pgdata::become_replica(&settings.pgdata).map_err(|error| Failure::new(error.to_string()))?;
+            Err(Failure {
+                hint: None,
+                ..explain(settings, cluster, &error)
+            })
+        }
         Err(error) => Err(explain(settings, cluster, &error)),
     }
 }
@@ -147,10 +158,9 @@ fn wrong_nodes(error: &impl std::fmt::Display) -> Failure {
 
 /// Describes this server so that an operator can find it.
 fn describe(settings: &AttachSettings) -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!(
         "{}:{} port {}",
-        host.trim(),
+        server::host_name(),
         settings.pgdata.display(),
         settings.port
     )
@@ -160,7 +170,7 @@ fn superseded(settings: &AttachSettings, by: &str) -> Failure {
     Failure::new("another compute has taken the volume since this one held it")
         .detail(format!("Now {by}."))
         .hint(format!(
-            "Connect to that server. To take the volume back by force: quorumctl failover -D {} --force",
+            "Connect to that server. To start this one as its replica, set primary_conninfo. To take the volume back by force: quorumctl failover -D {} --force",
             settings.pgdata.display()
         ))
 }

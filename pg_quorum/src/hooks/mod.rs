@@ -4,6 +4,7 @@
 //! This file has the order of things at the server's start: find and check in `_PG_init`, swap at shared-memory start.
 #![allow(unsafe_code)] // PostgreSQL calls with raw pointers
 
+mod admission;
 mod answers;
 mod backpressure;
 mod databases;
@@ -16,6 +17,7 @@ mod smgr;
 mod sorted_builds;
 mod sparse_copy;
 mod statements;
+mod upstream;
 mod utility;
 mod wal_files;
 mod workers;
@@ -64,6 +66,7 @@ pub fn init() {
     xact::register();
     utility::register();
     statements::register();
+    admission::register();
     worker::register();
 }
 
@@ -102,6 +105,7 @@ fn find() -> Result<Vec<Patch>, ElfError> {
     patches.extend(answers::find()?);
     patches.extend(promotion::find(&program)?);
     patches.extend(redo::find());
+    patches.extend(upstream::find());
     Ok(patches)
 }
 

@@ -1,9 +1,9 @@
 //! Promotion of a replica, which PostgreSQL must not carry out: a promoted standby begins a timeline of its own, and holds no
 //! epoch of the volume, so it could acknowledge nothing.
 //!
-//! `pg_ctl promote` and `pg_promote` create the file `promote`, and the setting `promote_trigger_file` may name another one.
+//! `pg_ctl promote` creates the file `promote`, and the setting `promote_trigger_file` may name another one.
 //! PostgreSQL looks for them with `stat` (`CheckPromoteSignal`, `CheckForStandbyTrigger`, xlogrecovery.c 15.18), and does not
-//! find them here.
+//! find them here. The link worker gets the request instead, and carries out a planned failover.
 
 use std::ffi::{CStr, c_char, c_int};
 
@@ -48,7 +48,7 @@ unsafe extern "C-unwind" fn stat(path: *const c_char, status: *mut libc::stat) -
     // SAFETY: the caller's arguments.
     let found = unsafe { libc::stat(path, status) };
     // SAFETY: the caller passes a C string.
-    if found == 0 && unsafe { is_refused_signal(path) } {
+    if found == 0 && unsafe { divert_signal(path) } {
         set_errno(libc::ENOENT);
         return -1;
     }
@@ -60,11 +60,11 @@ unsafe extern "C-unwind" fn old_stat(_version: c_int, path: *const c_char, statu
     unsafe { stat(path, status) }
 }
 
-/// Whether the file that exists is a signal to promote a replica. Removes the signal.
+/// Whether the file that exists is a signal to promote a replica. Removes the signal, and passes it on to the link worker.
 ///
 /// # Safety
 /// `path` must be a C string.
-unsafe fn is_refused_signal(path: *const c_char) -> bool {
+unsafe fn divert_signal(path: *const c_char) -> bool {
     // SAFETY: guaranteed by the caller; the setting is a C string or null.
     let is_signal = unsafe {
         let trigger = pg_sys::PromoteTriggerFile;
@@ -74,30 +74,28 @@ unsafe fn is_refused_signal(path: *const c_char) -> bool {
     if !is_signal || !is_replica() {
         return false;
     }
-    // SAFETY: guaranteed by the caller. If the file cannot be removed, it is ignored again the next time.
+    // SAFETY: guaranteed by the caller. If the file cannot be removed, it is found again the next time.
     unsafe { libc::unlink(path) };
-    pgrx::log!("pg_quorum: {REFUSAL}; {}", advice());
+    shared::state().succession.request_promotion();
     true
-}
-
-const REFUSAL: &str = "a replica cannot be promoted while it runs";
-
-fn advice() -> String {
-    let pgdata = server::data_directory();
-    let pgdata = pgdata.display();
-    format!("to make it the volume's writer: quorumctl failover -D {pgdata}, then pg_ctl restart -D {pgdata}")
 }
 
 fn is_replica() -> bool {
     shared::try_state().is_some_and(SharedState::is_replica)
 }
 
-/// Refuses a call of `pg_promote`, which would wait for a minute.
+/// Refuses a call of `pg_promote`, which could not report a success.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn refuse_function() {
     if is_replica() {
-        report::error(PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED, REFUSAL, |report| {
-            report.set_hint(advice())
-        });
+        let hint = format!(
+            "Use \"quorumctl failover --to NAME\" or \"pg_ctl promote -D {}\".",
+            server::data_directory().display()
+        );
+        report::error(
+            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            "a replica cannot be promoted from a session, because a failover ends its sessions",
+            |report| report.set_hint(hint),
+        );
     }
 }

@@ -218,4 +218,10 @@ unsafe extern "C-unwind" fn finish(reader: *mut XLogReaderState) {
     let changes_relations = [Rmgr::Storage as u8, Rmgr::Database as u8].contains(&rmgr);
     shared.replay.finish(end, changes_relations);
     shared.publish_vdl(end);
+    if end > shared.read_floor()
+        // SAFETY: guaranteed by the caller.
+        && let Some(age) = unsafe { redo::commit_age(reader) }
+    {
+        shared.succession.note_commit_lag(age);
+    }
 }

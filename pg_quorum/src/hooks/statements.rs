@@ -2,17 +2,12 @@
 
 use std::ffi::c_int;
 use std::sync::OnceLock;
-use std::time::Duration;
 
-use pgrx::PgSqlErrorCode;
 use pgrx::pg_guard;
 use pgrx::pg_sys;
 
-use super::backpressure;
-use crate::cache::Tick;
+use super::{admission, backpressure};
 use crate::link::log_limits;
-use crate::pg::{clock, report};
-use crate::settings;
 use crate::shared;
 
 static NEXT_START: OnceLock<pg_sys::ExecutorStart_hook_type> = OnceLock::new();
@@ -32,8 +27,8 @@ pub fn register() {
 unsafe extern "C-unwind" fn executor_start(query: *mut pg_sys::QueryDesc, flags: c_int) {
     // SAFETY: PostgreSQL passes a live QueryDesc; the arguments are passed on.
     unsafe {
-        if shared::try_state().is_some_and(|shared| shared.quorum_silent_since().is_some()) {
-            refuse_stale_reads();
+        if shared::try_state().is_some_and(admission::is_in_doubt) {
+            admission::admit_statement();
         }
         if (*query).operation != pg_sys::CmdType::CMD_SELECT {
             wait_for_log();
@@ -55,34 +50,6 @@ mod unguarded {
     unsafe extern "C-unwind" {
         pub fn standard_ExecutorStart(query: *mut pg_sys::QueryDesc, flags: c_int);
     }
-}
-
-/// Raises an ERROR if there has been no write quorum for longer than this session accepts. Another compute may own the
-/// volume by now, and this server could not learn of it.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn refuse_stale_reads() {
-    let since = shared::try_state().and_then(shared::SharedState::quorum_silent_since);
-    let (Some(since), Some(patience)) = (since, settings::stale_reads_timeout()) else {
-        return;
-    };
-    let lost_for = Duration::from_secs(u64::from(clock::tick().since(since) / Tick::PER_SECOND));
-    if lost_for < patience {
-        return;
-    }
-    report::error(
-        PgSqlErrorCode::ERRCODE_SYSTEM_ERROR,
-        format!(
-            "no write quorum of storage nodes has answered for {} s: this server's data may be outdated",
-            lost_for.as_secs()
-        ),
-        |report| {
-            report
-                .set_detail("Another server may have taken over the volume and changed it in the meantime.")
-                .set_hint(
-                    "A superuser can set pg_quorum.stale_reads_timeout to 0 in this session to read the data anyway. See the view quorum.segments for the state of the storage nodes.",
-                )
-        },
-    )
 }
 
 #[pg_guard]

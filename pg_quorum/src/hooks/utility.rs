@@ -18,7 +18,7 @@ use pgrx::pg_sys::{self, NodeTag, Oid};
 use types::VolumeId;
 
 use super::databases::{self, Move};
-use super::{promotion, statements, xact};
+use super::{admission, promotion, xact};
 use crate::pg::nodes::{list_cells, text};
 use crate::pg::presence_file::table;
 use crate::pg::{free_space, report, server};
@@ -145,7 +145,7 @@ unsafe extern "C-unwind" fn prepare(
             NodeTag::T_CheckPointStmt => *afterwards = Afterwards::AwaitFreeSpace,
             NodeTag::T_AlterSystemStmt => alter_system(node.cast()),
             // These commands read without starting an executor.
-            NodeTag::T_CopyStmt | NodeTag::T_FetchStmt => statements::refuse_stale_reads(),
+            NodeTag::T_CopyStmt | NodeTag::T_FetchStmt => admission::admit_statement(),
             _ => {}
         }
     }
@@ -179,7 +179,9 @@ fn mark_tablespace(location: &CStr) {
         return; // in the data directory
     }
     let folder = location.join(format!("PG_15_{}", server::catalog_version()));
-    if let Err(failure) = pgdata::mark_tablespace(location, &folder, VolumeId(volume)) {
+    if let Err(failure) =
+        pgdata::mark_tablespace(&server::data_directory(), location, &folder, VolumeId(volume))
+    {
         pgrx::warning!("pg_quorum: {failure}");
     }
 }

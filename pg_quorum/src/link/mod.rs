@@ -12,6 +12,7 @@ mod renewal;
 mod replica;
 mod segment_watch;
 mod status;
+mod succession;
 mod without_worker;
 mod worker;
 mod zone_watch;
@@ -20,7 +21,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{AppendLimits, Attachment, Fenced, Timeouts, Transport};
+use client::{AppendLimits, Attachment, Timeouts, Transport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 use tls::{Tls, TlsError};
 use token::TokenFile;
@@ -102,7 +103,9 @@ pub fn run() {
             }
             state.set_link(LinkState::Gone);
         }
-        worker::End::Fenced(fenced) => stop_fenced_server(state, &fenced),
+        worker::End::Fenced(fenced) => {
+            succession::role::step_down(state, &format!("another compute has taken the volume: {fenced}"))
+        }
     }
 }
 
@@ -187,17 +190,4 @@ fn start_removal_thread() {
         }
     };
     process::spawn_quiet_thread("old files", body).expect("a thread can be made");
-}
-
-/// Stops the server immediately, because another compute holds the volume. Nothing is acknowledged from now on.
-fn stop_fenced_server(state: &SharedState, fenced: &Arc<Fenced>) {
-    let message = format!("another compute has taken the volume: {fenced}");
-    state.link_message.set(&message);
-    state.set_link(LinkState::Fenced);
-    pgrx::log!("pg_quorum: {message}. This server stops immediately and no longer acknowledges anything.");
-    server::stop_immediately();
-    // If this process ended, the server would do a crash restart instead of the shutdown.
-    loop {
-        std::thread::sleep(Duration::from_secs(1));
-    }
 }

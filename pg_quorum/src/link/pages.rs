@@ -95,7 +95,9 @@ async fn wait(wakeup: &AsyncFd<&'static EventFd>) -> anyhow::Result<()> {
             ready.get_inner().drain();
             ready.clear_ready();
         }
-        Err(_) => wakeup.get_ref().drain(),
+        Err(_) => {
+            wakeup.get_ref().drain();
+        }
     }
     Ok(())
 }

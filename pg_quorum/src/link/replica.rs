@@ -1,5 +1,5 @@
 //! The link worker's main thread on a replica. It asks the storage nodes to keep the volume readable at the position that
-//! redo has reached, and follows the volume to the epochs of its next writers.
+//! redo has reached, and follows the volume to the epochs of its next writers. The replica's [`Candidacy`] runs beside it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,9 +8,10 @@ use client::{Attachment, CallError, ClientConfig, KeptAt, PositionKeeper, observ
 use pgdata::ComputeIdentity;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
-use types::Lsn;
 
 use super::LinkSettings;
+use super::succession::candidacy::Candidacy;
+use super::succession::role;
 use crate::pg::eventfd::{self, EventFd};
 use crate::pg::{server, worker};
 use crate::shared::{self, SegmentStatus, SharedState};
@@ -32,6 +33,8 @@ pub struct ReplicaLink {
     /// The epoch under which the volume is read.
     epochs: watch::Sender<Arc<Attachment>>,
     keeper: PositionKeeper,
+    /// The number of segments that keep the position readable.
+    holds: watch::Sender<u32>,
     asked: Option<Instant>,
     looked: Instant,
     /// Since when no node has the position any longer.
@@ -60,6 +63,7 @@ impl ReplicaLink {
             settings,
             epochs,
             keeper,
+            holds: watch::Sender::new(0),
             asked: None,
             looked: Instant::now(),
             lost_since: None,
@@ -71,6 +75,30 @@ impl ReplicaLink {
     /// # Errors
     /// A problem with descriptors or addresses.
     pub async fn run(mut self) -> anyhow::Result<()> {
+        let candidacy = Candidacy::start(
+            self.state,
+            self.keeper.compute(),
+            self.epochs.subscribe(),
+            self.holds.subscribe(),
+            self.settings.transport.clone(),
+        )?;
+        let mut writer_epoch = candidacy.writer_epoch();
+        let reading = async {
+            loop {
+                tokio::select! {
+                    end = self.keep_position() => return end,
+                    // Pages can be read only under the current epoch.
+                    Ok(()) = writer_epoch.changed() => self.observe().await?,
+                }
+            }
+        };
+        tokio::select! {
+            end = reading => end,
+            end = candidacy.run() => match end? {},
+        }
+    }
+
+    async fn keep_position(&mut self) -> anyhow::Result<()> {
         loop {
             worker::reload_configuration_if_asked();
             let is_stopping = worker::stop_requested() && server::is_stopping();
@@ -98,6 +126,12 @@ impl ReplicaLink {
         let position = self.state.vdl();
         let answers = self.keeper.keep_readable(position).await;
         self.publish_status(&answers);
+        self.holds.send_replace(
+            answers
+                .iter()
+                .map(|answer| u32::from(answer.outcome.is_ok()))
+                .sum(),
+        );
         let has_news = |answer: &KeptAt| match &answer.outcome {
             Ok(()) => false,
             Err(CallError::Refused(_)) if !answer.is_lost => true,
@@ -115,7 +149,10 @@ impl ReplicaLink {
             .lost_since
             .is_some_and(|since| since.elapsed() >= LOST_PATIENCE)
         {
-            attach_again(position);
+            let reason = format!(
+                "the storage nodes no longer keep the volume as it was at {position}, where this replica is"
+            );
+            role::attach_again(self.state, &reason);
         }
         Ok(())
     }
@@ -141,8 +178,6 @@ impl ReplicaLink {
                 observed.epoch,
                 observed.owner
             );
-            // It may still be connected to a writer that is no longer the volume's.
-            server::restart_wal_receiver();
         }
         self.keeper = PositionKeeper::new(self.keeper.compute(), observed.clone(), &self.settings.transport)?;
         self.state.set_epoch(observed.epoch.number);
@@ -176,12 +211,4 @@ impl ReplicaLink {
         let reports: Vec<SegmentStatus> = answers.iter().map(status).collect();
         self.state.segments.publish(&reports);
     }
-}
-
-/// Makes the server restart all its processes, and so attach again at the end of the volume.
-fn attach_again(position: Lsn) -> ! {
-    pgrx::log!(
-        "pg_quorum: the storage nodes no longer keep the volume as it was at {position}, where this replica is; it attaches again at the end of the volume"
-    );
-    server::crash()
 }

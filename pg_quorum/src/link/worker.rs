@@ -23,6 +23,8 @@ use super::quorum_watch::{QuorumWatch, Undurable};
 use super::read_point::ReadPoints;
 use super::renewal;
 use super::segment_watch::SegmentWatch;
+use super::succession::handover::{self, Handover};
+use super::succession::lease::LeaseKeeper;
 use super::zone_watch::ZoneWatch;
 use crate::attach::Layout;
 use crate::pg::eventfd::{self, EventFd};
@@ -67,6 +69,8 @@ pub struct Worker {
     epochs: watch::Sender<Arc<Attachment>>,
     /// The renewal in progress, which leads to a later epoch.
     renewal: Option<renewal::Renewal>,
+    lease: LeaseKeeper,
+    handover: Option<Handover>,
     quorum_watch: QuorumWatch,
     segment_watch: SegmentWatch,
     zone_watch: ZoneWatch,
@@ -137,6 +141,8 @@ impl Worker {
             appender,
             reader: wal.reader(start),
             wal,
+            lease: LeaseKeeper::start(state, epochs.subscribe(), settings.transport.clone())?,
+            handover: None,
             settings,
             epochs,
             renewal: None,
@@ -157,7 +163,7 @@ impl Worker {
         })
     }
 
-    /// Runs until the server stops or another compute has taken the volume.
+    /// Runs until the server stops or another compute has taken the volume. Does not return from a handover.
     ///
     /// # Errors
     /// WAL of this server cannot be read. Nothing can be shipped any longer.
@@ -176,10 +182,14 @@ impl Worker {
                 self.last_tick = now;
                 self.tick(now);
             }
+            if let Some(handover) = self.handover.take_if(Handover::is_drained) {
+                handover.complete(&self.lease);
+            }
             if worker::stop_requested()
                 && let Some(is_everything_durable) = self.may_stop(now, has_shipped)
             {
                 self.appender.announce_vdl(Duration::from_secs(1)).await;
+                self.lease.extend_for_shutdown().await;
                 self.publish_status();
                 lost_writes::note_last_mounts(&Layout::new(
                     &server::data_directory(),
@@ -295,6 +305,13 @@ impl Worker {
     }
 
     fn tick(&mut self, now: Instant) {
+        self.lease.confirm(now);
+        if self.handover.is_none()
+            && let Some(successor) = self.lease.successor()
+            && !server::is_stopping()
+        {
+            self.handover = Some(Handover::begin(self.state, successor));
+        }
         let read_point = self.read_points.lowest(|| self.state.vdl());
         self.appender.set_pgmrpl(read_point);
         if now.saturating_duration_since(self.last_status) >= STATUS_EVERY {
@@ -367,6 +384,8 @@ impl Worker {
         }
         let longest = if is_hot {
             Duration::from_millis(1)
+        } else if self.handover.is_some() {
+            handover::POLL
         } else if self.state.unindexed_bytes() > crate::settings::max_unindexed_bytes() / 2 {
             INDEX_POLL
         } else if worker::stop_requested() {

@@ -35,13 +35,14 @@ impl EventFd {
         }
     }
 
-    /// Resets the counter to zero.
-    pub fn drain(&self) {
+    /// Resets the counter to zero. Returns whether the event had been signaled.
+    pub fn drain(&self) -> bool {
         let mut count = 0u64;
         // SAFETY: eight writable bytes. EAGAIN means that it was zero.
         unsafe {
             libc::read(self.fd.as_raw_fd(), (&raw mut count).cast(), 8);
         }
+        count > 0
     }
 }
 

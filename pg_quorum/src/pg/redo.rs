@@ -38,6 +38,28 @@ pub unsafe fn record<'a>(reader: *mut XLogReaderState) -> Option<Record<'a>> {
     }
 }
 
+/// Returns how long ago the transaction was committed, by the writer's clock and this one. `None` for other records.
+///
+/// # Safety
+/// `reader` must have a decoded record.
+pub unsafe fn commit_age(reader: *mut XLogReaderState) -> Option<std::time::Duration> {
+    // SAFETY: guaranteed by the caller. A commit's data begins with its time (`xl_xact_commit`, xact.h 15.18).
+    unsafe {
+        let decoded = (*reader).record;
+        let kind = u32::from((*decoded).header.xl_info) & pg_sys::XLOG_XACT_OPMASK;
+        if (*decoded).header.xl_rmid != Rmgr::Transaction as u8
+            || ![pg_sys::XLOG_XACT_COMMIT, pg_sys::XLOG_XACT_COMMIT_PREPARED].contains(&kind)
+        {
+            return None;
+        }
+        let main = bytes((*decoded).main_data.cast(), (*decoded).main_data_len as usize);
+        let age_us = pg_sys::GetCurrentTimestamp().saturating_sub(i64::from_ne_bytes(*main.first_chunk()?));
+        Some(std::time::Duration::from_micros(
+            u64::try_from(age_us).unwrap_or(0),
+        ))
+    }
+}
+
 /// Keeps the startup process from comparing the record's pages with the images in it (`wal_consistency_checking`). Before the
 /// position of the attach, pages are already newer, or gone.
 ///

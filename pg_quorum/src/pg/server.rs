@@ -22,6 +22,12 @@ pub fn data_directory() -> PathBuf {
     PathBuf::from(std::ffi::OsStr::from_bytes(bytes))
 }
 
+/// The name of this machine.
+pub fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    name.trim().to_owned()
+}
+
 /// The port that the server listens on.
 pub fn port() -> i32 {
     // SAFETY: a plain setting.
@@ -120,17 +126,19 @@ pub fn is_startup_process() -> bool {
     unsafe { pg_sys::MyBackendType == pg_sys::BackendType::B_STARTUP }
 }
 
-/// Ends the process that receives the log on a standby. The startup process starts it again, and it connects to the current
-/// writer.
-pub fn restart_wal_receiver() {
-    // SAFETY: a struct in shared memory, of which one aligned word is read (`WalRcvData`, walreceiver.h 15.18). If the
-    // process has just ended, the signal goes nowhere.
-    unsafe {
-        let pid = (&raw const (*pg_sys::WalRcv).pid).read_volatile();
-        if pid != 0 {
-            libc::kill(pid, libc::SIGTERM);
-        }
+/// Asks the sessions of clients to end, as `pg_terminate_backend` does. Returns their processes.
+pub fn terminate_clients() -> Vec<i32> {
+    let clients: Vec<i32> = transactions::client_processes().collect();
+    for pid in &clients {
+        // SAFETY: plain numbers. If the process has just ended, the signal goes nowhere.
+        unsafe { libc::kill(*pid, libc::SIGTERM) };
     }
+    clients
+}
+
+/// Whether one of these processes still serves a client.
+pub fn is_any_client_left(pids: &[i32]) -> bool {
+    transactions::client_processes().any(|pid| pids.contains(&pid))
 }
 
 /// Requests an immediate checkpoint, and does not wait for it.
@@ -157,6 +165,13 @@ pub fn stop_immediately() {
 /// workers that cannot continue.
 pub fn crash() -> ! {
     std::process::abort()
+}
+
+/// Like [`crash`], but on purpose, so without a core dump. Any exit code above 1 makes the postmaster restart everything
+/// (`CleanupBackgroundWorker`, postmaster.c 15.18).
+pub fn restart_processes() -> ! {
+    // SAFETY: ends the process without running any exit callbacks.
+    unsafe { libc::_exit(2) }
 }
 
 /// `CATALOG_VERSION_NO` of the server that this library was built for and runs in.

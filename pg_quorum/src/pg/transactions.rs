@@ -64,6 +64,17 @@ pub fn session_processes() -> impl Iterator<Item = i32> {
         .map(|process| process.pid)
 }
 
+/// The process IDs of the sessions of clients, without walsenders and workers. Their PGPROCs come first (`InitProcGlobal`,
+/// proc.c 15.18).
+pub fn client_processes() -> impl Iterator<Item = i32> {
+    // SAFETY: a plain setting.
+    let count = usize::try_from(unsafe { pg_sys::MaxConnections }).unwrap_or(0);
+    processes()
+        .take(count)
+        .map(|process| process.pid)
+        .filter(|pid| *pid != 0)
+}
+
 struct Process {
     /// Zero if there is no process.
     pid: i32,

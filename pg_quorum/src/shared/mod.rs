@@ -9,6 +9,7 @@ mod free_space;
 mod page_slots;
 mod replay;
 mod segments;
+mod succession;
 mod text;
 mod wake;
 
@@ -27,8 +28,9 @@ pub use free_space::FreeSpaceWorker;
 pub use page_slots::{Asked, FetchError, MAX_BLOCKS_PER_REQUEST, Page, PageSlots, SlotRequest, Ticket};
 pub use replay::{PageId, Replay};
 pub use segments::{SegmentStatus, SharedSegments};
+pub use succession::SharedSuccession;
 pub use text::SharedText;
-pub use wake::{create_wakeups, page_wakeup, wal_wakeup};
+pub use wake::{create_wakeups, order_takeover, page_wakeup, take_takeover_order, wal_wakeup};
 
 /// How long a waiter sleeps at most before it checks its interrupts again. A signal ends the sleep early, but not if it
 /// arrives just before the sleep.
@@ -43,7 +45,7 @@ pub enum LinkState {
     Running = 1,
     /// It has shipped everything and left, at shutdown. Processes that need the storage now talk to it directly.
     Gone = 2,
-    /// Another compute has taken the volume. Nothing is acknowledged any longer, and the server stops.
+    /// Another compute has taken the volume. Nothing is acknowledged any longer, and the server stops or becomes a replica.
     Fenced = 3,
 }
 
@@ -87,6 +89,7 @@ pub struct SharedState {
     pub volume: SharedText<40>,
     pub counters: Counters,
     pub segments: SharedSegments,
+    pub succession: SharedSuccession,
     pub page_slots: PageSlots,
 }
 

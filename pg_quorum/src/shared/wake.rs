@@ -1,4 +1,5 @@
-//! The two eventfds that wake the link worker, created in the postmaster and inherited by every process.
+//! Eventfds, created in the postmaster and inherited by every process. Two wake the link worker. The third carries its order
+//! across a crash restart, which shared memory does not survive.
 
 use std::sync::OnceLock;
 
@@ -6,13 +7,14 @@ use crate::pg::eventfd::EventFd;
 
 static WAL: OnceLock<EventFd> = OnceLock::new();
 static PAGES: OnceLock<EventFd> = OnceLock::new();
+static TAKEOVER: OnceLock<EventFd> = OnceLock::new();
 
 /// Creates the eventfds, once in the postmaster's life. A crash restart keeps them.
 ///
 /// # Errors
 /// There are no descriptors left.
 pub fn create_wakeups() -> std::io::Result<()> {
-    for cell in [&WAL, &PAGES] {
+    for cell in [&WAL, &PAGES, &TAKEOVER] {
         if cell.get().is_none() {
             let _ = cell.set(EventFd::new()?);
         }
@@ -28,4 +30,16 @@ pub fn wal_wakeup() -> Option<&'static EventFd> {
 /// Returns the eventfd that signals a request in a page slot.
 pub fn page_wakeup() -> Option<&'static EventFd> {
     PAGES.get()
+}
+
+/// Orders the next attach of this replica to take the volume.
+pub fn order_takeover() {
+    if let Some(event) = TAKEOVER.get() {
+        event.signal();
+    }
+}
+
+/// Whether a takeover has been ordered since the last call.
+pub fn take_takeover_order() -> bool {
+    TAKEOVER.get().is_some_and(EventFd::drain)
 }

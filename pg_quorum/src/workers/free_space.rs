@@ -28,6 +28,11 @@ pub fn run() {
     let mut light_checkpoints = LightCheckpoints::new();
     let mut last_round = Instant::now();
     while worker::pause(LOOK_EVERY) {
+        if state.succession.is_changing_role() {
+            // A handover waits for the commits that have not waited themselves.
+            wal::flush_inserted();
+            continue;
+        }
         if !is_log_behind(state) {
             light_checkpoints.log_if_due();
         }

@@ -5,6 +5,7 @@ mod common;
 mod content;
 mod peer;
 mod segment;
+mod succession;
 
 pub use common::{history_from_wire, history_to_wire, optional_epoch, uuid_from_wire, uuid_to_wire};
 pub use peer::{PeerAnswer, PeerQuestion, PullRequest};

@@ -80,7 +80,7 @@ struct Flags {
     #[arg(long, value_name = "FILE")]
     token_key: Option<PathBuf>,
 
-    /// Treat a silent owner as alive for this long.
+    /// Treat a silent owner as alive for this long while it starts. A running server sets its own lease.
     #[arg(long, value_name = "MS")]
     lease_ms: Option<u64>,
     /// Keep at least this much log, even if nothing needs it.

@@ -13,6 +13,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::Histogram;
 use quorum::segment::SegmentState;
+use quorum::succession::ServerReport;
 use types::{Lsn, NodeName};
 
 use super::PageRequests;
@@ -51,12 +52,14 @@ struct Reading<'a> {
     is_active: bool,
     /// The SCL that each peer reported last.
     peers: Vec<(NodeName, Lsn)>,
+    replicas: Vec<ServerReport>,
 }
 
 /// Name, help, value.
 type Figure = (&'static str, &'static str, fn(&Reading<'_>) -> u64);
 type Durations = (&'static str, &'static str, fn(&ObservedNode) -> &Histogram);
 type PeerFigure = (&'static str, &'static str, fn(&Reading<'_>, Lsn) -> u64);
+type ReplicaFigure = (&'static str, &'static str, fn(&ServerReport) -> f64);
 
 const GAUGES: [Figure; 14] = [
     ("active", "1 if the segment takes part in the quorum", |it| {
@@ -197,6 +200,32 @@ const PEER_GAUGES: [PeerFigure; 3] = [
     ),
 ];
 
+const REPLICA_GAUGES: [ReplicaFigure; 5] = [
+    (
+        "replica_read_point_lsn",
+        "End of the log that a replica has replayed",
+        |it| it.read_point.0 as f64,
+    ),
+    (
+        "replica_lag_bytes",
+        "Durable log that a replica has not replayed yet",
+        |it| it.lag_bytes as f64,
+    ),
+    (
+        "replica_lag_seconds",
+        "Time from a commit until a replica shows it",
+        |it| it.lag.as_secs_f64(),
+    ),
+    (
+        "replica_holds",
+        "Nodes that keep a replica's read point readable",
+        |it| it.holds.into(),
+    ),
+    ("replica_priority", "A replica's priority in a failover", |it| {
+        it.priority.into()
+    }),
+];
+
 impl Collector for Nodes {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let readings: Vec<Reading<'_>> = self.0.iter().map(read).collect();
@@ -228,8 +257,35 @@ impl Collector for Nodes {
                 }
             }
         }
-        Ok(())
+        encode_replicas(&mut encoder, &readings)
     }
+}
+
+fn encode_replicas(encoder: &mut DescriptorEncoder<'_>, readings: &[Reading<'_>]) -> fmt::Result {
+    let mut replicas = Vec::new();
+    for reading in readings {
+        for replica in &reading.replicas {
+            let labels = vec![
+                ("node", reading.node.segment.settings().node.0.clone()),
+                ("replica", replica.name.clone()),
+                ("compute", replica.compute.to_string()),
+            ];
+            replicas.push((replica, labels));
+        }
+    }
+    for (name, help, value) in REPLICA_GAUGES {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (replica, labels) in &replicas {
+            ConstGauge::new(value(replica)).encode(family.encode_family(labels)?)?;
+        }
+    }
+    let help = "1 for the state that a replica is in";
+    let mut family = encoder.encode_descriptor("replica_state", help, None, MetricType::Gauge)?;
+    for (replica, mut labels) in replicas {
+        labels.push(("state", replica.state_name().to_owned()));
+        ConstGauge::new(1_u64).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
 }
 
 impl Reading<'_> {
@@ -241,6 +297,10 @@ impl Reading<'_> {
 fn read(node: &ObservedNode) -> Reading<'_> {
     let peers = node.segment.peers();
     let derived = node.derived.stats();
+    let servers = node.segment.outlook().servers.into_iter();
+    let replicas = servers
+        .map(|listing| listing.report)
+        .filter(ServerReport::is_replica);
     node.segment.with_machine(|machine| Reading {
         node,
         derived,
@@ -249,6 +309,7 @@ fn read(node: &ObservedNode) -> Reading<'_> {
         epoch: machine.started().number,
         is_active: machine.state() == SegmentState::Active,
         peers,
+        replicas: replicas.collect(),
     })
 }
 

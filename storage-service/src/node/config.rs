@@ -12,7 +12,7 @@ use types::{AzName, NodeName};
 use crate::derived::DerivedSettings;
 use crate::log::LogSettings;
 
-/// How long an owner counts as alive without a sign of life.
+/// How long an owner counts as alive without a sign of life, until it sets a length of its own.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 pub const DEFAULT_GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -43,7 +43,8 @@ use crate::metrics::{ObservedNode, PageRequests};
 use crate::segment::catch_up::MAX_MESSAGE_BYTES;
 use crate::segment::{DerivedState, Segment, SegmentError, SegmentSettings};
 use crate::services::{
-    AdminService, PagesService, PeerService, ReadGate, SegmentService, StateService, WalService,
+    AdminService, PagesService, PeerService, ReadGate, SegmentService, StateService, SuccessionService,
+    WalService,
 };
 
 /// HTTP/2 windows, large enough that a stream of appends does not wait for window updates.
@@ -303,6 +304,7 @@ async fn serve(
     let incoming = ReceiverStream::new(tls::incoming(listener, tls));
     let segments = SegmentService::new(Arc::clone(&segment), Arc::clone(&derived));
     let admin = AdminService::new(Arc::clone(&segment), Arc::clone(&derived));
+    let succession = SuccessionService::new(Arc::clone(&segment));
     let served = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
@@ -328,6 +330,7 @@ async fn serve(
             Arc::clone(&derived),
         )))
         .add_service(v1::wal_server::WalServer::new(WalService::new(gate, derived)))
+        .add_service(v1::succession_server::SuccessionServer::new(succession))
         .serve_with_incoming_shutdown(incoming, async {
             let _ = stopped.await;
         });

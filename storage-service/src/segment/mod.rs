@@ -10,6 +10,7 @@
 //! Invariant: no change is reported before it is persisted. To ensure this, the [`LogView`] is published only when a
 //! control request has ended.
 
+mod announce;
 mod append;
 pub mod catch_up;
 mod control;

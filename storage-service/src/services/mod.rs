@@ -10,6 +10,7 @@ mod peer;
 mod read_gate;
 mod segment;
 mod state;
+mod succession;
 mod wal;
 
 pub use admin::AdminService;
@@ -18,4 +19,5 @@ pub use peer::PeerService;
 pub use read_gate::ReadGate;
 pub use segment::SegmentService;
 pub use state::StateService;
+pub use succession::SuccessionService;
 pub use wal::WalService;

@@ -9,7 +9,7 @@ use super::record::Record;
 use super::servers::{MOST_REPLICAS, server};
 use crate::report;
 
-/// Stops the replicas, the primary, then the nodes.
+/// Stops the replicas, the writer, then the nodes.
 ///
 /// # Errors
 /// No deployment in the directory, or the server does not stop.
@@ -23,8 +23,12 @@ pub fn down(directory: &Path) -> Result<()> {
     let directory = directory.canonicalize()?;
     let layout = DeploymentLayout::new(&directory);
     let (binaries, account) = (Binaries::locate(), Account::for_servers()?);
-    for number in (0..=MOST_REPLICAS).rev() {
-        let server = server(&layout, record, number, &binaries, &account);
+    let mut servers: Vec<_> = (0..=MOST_REPLICAS)
+        .map(|number| server(&layout, record, number, &binaries, &account))
+        .collect();
+    // A replica that outlived the writer would succeed it.
+    servers.sort_by_key(|server| !server.is_replica());
+    for server in servers {
         if server.postmaster().is_some() {
             report::step(&format!("Stopping the server in {}", server.pgdata.display()));
             server.stop(ShutdownMode::Fast)?;

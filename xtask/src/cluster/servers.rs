@@ -1,4 +1,4 @@
-//! The servers of a deployment, by number: 0 is the primary, the others are its replicas.
+//! The servers of a deployment, by number: 0 is the primary, the others are its replicas, until a failover.
 
 use deployment::{Account, Binaries, DeploymentLayout, Server};
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use deployment::{
-    Account, Binaries, Certificates, DeploymentLayout, NodeFlags, NodeProcess, Server, Settings, capture,
-    six_nodes, start_embedded, workspace_root,
+    Account, Binaries, Certificates, DeploymentLayout, NodeFlags, NodeProcess, Server, Settings, Signal,
+    capture, kill, six_nodes, start_embedded, uri_of_all, workspace_root,
 };
 
 use super::nodes::{NodeState, missing, volume_of};
@@ -74,19 +74,24 @@ pub fn up(options: &UpOptions) -> Result<()> {
         &binaries,
         &account,
     )?;
-    let server = |number| server(&layout, record, number, &binaries, &account);
-    let primary = server(0);
-    let replicas: Vec<Server> = (1..=options.replicas).map(server).collect();
+    let servers: Vec<Server> = (0..=MOST_REPLICAS)
+        .map(|number| (number, server(&layout, record, number, &binaries, &account)))
+        .filter_map(|(number, server)| (number <= options.replicas || server.exists()).then_some(server))
+        .collect();
     let tools = Tools {
         addresses: nodes.iter().map(NodeProcess::address).collect(),
         certificates,
     };
-    start_server(&layout, &tools, &primary)?;
-    tools.use_by_default(&primary)?;
-    for replica in &replicas {
-        start_replica(&layout, &tools, &primary, replica)?;
-    }
-    print_result(&layout, &tools, &primary, &replicas)
+    start_servers(&layout, &tools, &servers)?;
+    tools.use_by_default(&servers[0])?;
+    let (writers, replicas): (Vec<Server>, Vec<Server>) =
+        servers.into_iter().partition(|server| !server.is_replica());
+    print_result(
+        &layout,
+        &tools,
+        writers.first().context("no server is the writer")?,
+        &replicas,
+    )
 }
 
 /// Creates the directory, or opens an existing one with the ports that it was created with.
@@ -190,30 +195,79 @@ fn start_nodes(
     Ok(())
 }
 
-fn start_server(layout: &DeploymentLayout, tools: &Tools, server: &Server) -> Result<()> {
-    if server.postmaster().is_some() {
-        return Ok(());
+/// Starts the servers that are not running, and creates those that are missing. After a failover, the first one is no longer
+/// the writer.
+fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -> Result<()> {
+    let primary = &servers[0];
+    if servers.iter().any(|server| server.postmaster().is_none()) {
+        let volume = tools.wait_for_volume(primary)?;
+        if !primary.exists() {
+            create_primary(layout, tools, primary, volume.is_some())?;
+        }
     }
+    if servers.len() > 1 {
+        allow_following(primary)?;
+    }
+    let mut stopped: Vec<&Server> = servers
+        .iter()
+        .filter(|server| server.postmaster().is_none())
+        .collect();
+    stopped.sort_by_key(|server| server.is_replica() || !server.exists());
+    for server in stopped {
+        if !server.exists() {
+            let mut create = tools.quorumctl(server);
+            create.args(["replica", "create", "--primary", &conninfo(primary), "-D"]);
+            capture(create.arg(&server.pgdata))?;
+            configure(layout, tools, server)?;
+        }
+        report::step(&format!("Starting the server {}", server.name()));
+        start(server)?;
+    }
+    if servers.iter().all(Server::is_replica) {
+        report::step(&format!("Making {} the writer", primary.name()));
+        capture(
+            tools
+                .quorumctl(primary)
+                .args(["failover", "--to", &primary.name()]),
+        )?;
+    }
+    Ok(())
+}
+
+fn create_primary(layout: &DeploymentLayout, tools: &Tools, server: &Server, has_volume: bool) -> Result<()> {
     server.account.create_dir(&layout.computes())?;
     server.account.create_dir(&layout.sockets())?;
-    let volume = tools.wait_for_volume(server)?;
-    if !server.exists() {
-        if volume.is_some() {
-            report::step("The data directory is missing: creating a new one for the volume");
-            capture(
-                tools
-                    .quorumctl(server)
-                    .args(["compute", "create", "-D"])
-                    .arg(&server.pgdata),
-            )?;
-        } else {
-            report::step("Creating a cluster (initdb)");
-            server.initdb(&[])?;
-        }
-        configure(layout, tools, server)?;
+    if has_volume {
+        report::step("The data directory is missing: creating a new one for the volume");
+        capture(
+            tools
+                .quorumctl(server)
+                .args(["compute", "create", "-D"])
+                .arg(&server.pgdata),
+        )?;
+    } else {
+        report::step("Creating a cluster (initdb)");
+        server.initdb(&[])?;
     }
-    report::step("Starting the server");
-    start(server)
+    configure(layout, tools, server)
+}
+
+fn conninfo(server: &Server) -> String {
+    format!("host=127.0.0.1 port={} user=postgres", server.port)
+}
+
+/// Gives the first server the setting with which it becomes a replica after a failover.
+fn allow_following(primary: &Server) -> Result<()> {
+    let setting = Settings::default().with("primary_conninfo", conninfo(primary));
+    let path = primary.pgdata.join("postgresql.conf");
+    let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+    if !text.contains(&setting.to_conf()) {
+        primary.configure(&setting)?;
+        if let Some(postmaster) = primary.postmaster() {
+            kill(postmaster, Signal::HUP);
+        }
+    }
+    Ok(())
 }
 
 fn configure(layout: &DeploymentLayout, tools: &Tools, server: &Server) -> Result<()> {
@@ -231,25 +285,6 @@ fn start(server: &Server) -> Result<()> {
             report::detail(line);
         }
     })
-}
-
-fn start_replica(layout: &DeploymentLayout, tools: &Tools, primary: &Server, replica: &Server) -> Result<()> {
-    if replica.postmaster().is_some() {
-        return Ok(());
-    }
-    if !replica.exists() {
-        let conninfo = format!("host=127.0.0.1 port={} user=postgres", primary.port);
-        let mut create = tools.quorumctl(primary);
-        create.args(["replica", "create", "--primary", &conninfo, "-D"]);
-        capture(create.arg(&replica.pgdata))?;
-        configure(layout, tools, replica)?;
-    }
-    // A failover has removed it, if the replica became the writer.
-    let signal = replica.pgdata.join("standby.signal");
-    std::fs::write(&signal, "").with_context(|| format!("write {}", signal.display()))?;
-    replica.account.own(&signal)?;
-    report::step(&format!("Starting the replica in {}", replica.pgdata.display()));
-    start(replica)
 }
 
 /// Addresses and certificates with which `quorumctl` connects to the nodes.
@@ -343,12 +378,9 @@ fn print_result(
         print_value(&format!("replica_{number}_uri"), &replica.uri());
     }
     if !replicas.is_empty() {
-        let ports: Vec<u16> = std::iter::once(server)
-            .chain(replicas)
-            .map(|server| server.port)
-            .collect();
-        print_value("read_write_uri", &uri_of_all(&ports, "read-write"));
-        print_value("read_uri", &uri_of_all(&ports, "prefer-standby"));
+        let all = || std::iter::once(server).chain(replicas);
+        print_value("read_write_uri", &uri_of_all(all(), "read-write"));
+        print_value("read_uri", &uri_of_all(all(), "prefer-standby"));
     }
     print_value("pgdata", &server.pgdata.display().to_string());
     print_value("nodes", &tools.addresses.join(","));
@@ -363,15 +395,6 @@ fn print_result(
     }
     print_hints(&layout.root, server);
     Ok(())
-}
-
-/// Returns a URI with which clients find the right one of several servers.
-fn uri_of_all(ports: &[u16], session: &str) -> String {
-    let hosts: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    format!(
-        "postgresql://postgres@{}/postgres?target_session_attrs={session}&connect_timeout=2",
-        hosts.join(",")
-    )
 }
 
 /// Prints a line that a shell's `eval` understands.
@@ -409,14 +432,6 @@ mod tests {
     fn a_value_is_quoted_only_if_a_shell_would_change_it() {
         assert_eq!(quoted("/srv/demo/compute/primary"), "/srv/demo/compute/primary");
         assert_eq!(quoted("/srv/it's a demo"), r"'/srv/it'\''s a demo'");
-    }
-
-    #[test]
-    fn a_uri_names_all_servers() {
-        assert_eq!(
-            uri_of_all(&[15432, 15433], "read-write"),
-            "postgresql://postgres@127.0.0.1:15432,127.0.0.1:15433/postgres?target_session_attrs=read-write&connect_timeout=2"
-        );
     }
 
     #[test]

@@ -56,7 +56,7 @@ pub struct AppendLimits {
     pub message_bytes: usize,
     /// Keep at least this many bytes of the newest records for streams that have not sent them yet.
     pub window_bytes: usize,
-    /// The longest time without a message to a segment. The owner's lease lasts a few times as long.
+    /// The longest time without a message to a segment. A starting server's lease lasts a few times as long.
     pub heartbeat: Duration,
     /// The longest time without a message to a segment when there is a new VDL to report.
     pub vdl_news: Duration,

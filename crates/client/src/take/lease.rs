@@ -33,6 +33,8 @@ impl LeaseWatch {
                     seen.renewals += 1;
                     seen.ends_at = ends_at;
                 }
+                // A server shortens its lease when it has started.
+                seen.ends_at = seen.ends_at.min(ends_at);
                 seen.renewals >= RENEWALS
             }
             _ => {

@@ -17,7 +17,7 @@ mod survey;
 
 use std::time::{Duration, Instant};
 
-use quorum::writer::{Attempt, ChooseError, Succession, Takeover, Verdict};
+use quorum::writer::{Attempt, ChooseError, Takeover, Tenure, Verdict};
 use types::{Base, Lsn, Membership, Owner, ProtectionGroup, VolumeId};
 use uuid::Uuid;
 
@@ -234,7 +234,7 @@ impl Taking<'_> {
         if self.request.force {
             return Ok(true);
         }
-        if !self.is_succession_unbroken(roster).await? {
+        if !self.is_tenure_unbroken(roster).await? {
             return Ok(false);
         }
         let compute = self.request.owner.compute;
@@ -266,7 +266,7 @@ impl Taking<'_> {
 
     /// Whether no other owner can have held the volume since this one did. As long as that depends on silent segments,
     /// they get time to answer.
-    async fn is_succession_unbroken(&mut self, roster: &Roster) -> Result<bool, TakeError> {
+    async fn is_tenure_unbroken(&mut self, roster: &Roster) -> Result<bool, TakeError> {
         if let Some(current) = self.renews {
             // Start from the current epoch again: an attempt that had reached few segments may have reached more since.
             self.request.last_held_epoch = current.epoch.number;
@@ -274,21 +274,21 @@ impl Taking<'_> {
         if self.request.last_held_epoch == 0 {
             return Ok(true);
         }
-        let holder = match roster.succession(&self.request, SilentSegments::MayHaveStarted) {
-            Succession::Unbroken { until } => {
+        let holder = match roster.tenure(&self.request, SilentSegments::MayHaveStarted) {
+            Tenure::Unbroken { until } => {
                 // Segments that a failed attempt has reached know its epoch as the last one held.
                 self.request.last_held_epoch = until;
                 return Ok(true);
             }
-            Succession::Superseded(holder) => holder,
+            Tenure::Superseded(holder) => holder,
         };
         let by = Fenced {
             epoch: holder.epoch.number,
             owner: Some(holder.owner),
         };
         let is_certain = matches!(
-            roster.succession(&self.request, SilentSegments::Ignored),
-            Succession::Superseded(_)
+            roster.tenure(&self.request, SilentSegments::Ignored),
+            Tenure::Superseded(_)
         );
         if is_certain || Instant::now() >= self.deadline {
             return Err(TakeError::Superseded { by });

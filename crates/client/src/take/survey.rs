@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorum::QuorumSet;
 use quorum::segment::SegmentState;
-use quorum::writer::{Obstacle, Succession, Testimony, number_to_pass, succession};
+use quorum::writer::{Obstacle, Tenure, Testimony, number_to_pass, tenure};
 use types::{Base, ComputeId, History, HistoryEntry, Lsn, Membership, Owner, SegmentId, VolumeId};
 
 use super::{TakeError, TakeRequest};
@@ -299,10 +299,10 @@ impl Roster {
     }
 
     /// Whether another owner can have held the volume since the requester did.
-    pub fn succession(&self, request: &TakeRequest, silent: SilentSegments) -> Succession {
+    pub fn tenure(&self, request: &TakeRequest, silent: SilentSegments) -> Tenure {
         let quorum = QuorumSet::of(&self.membership);
         let (compute, last_held) = (request.owner.compute, request.last_held_epoch);
-        succession(&quorum, compute, last_held, |segment| {
+        tenure(&quorum, compute, last_held, |segment| {
             match (self.voter(segment), silent) {
                 (Some(status), _) => Testimony::Holder(status.holder.as_ref()),
                 (None, SilentSegments::MayHaveStarted) => Testimony::Silent,

@@ -4,6 +4,6 @@ mod new_directory;
 mod ordinary_directory;
 
 pub use new_directory::{
-    AuthMethod, FollowedServer, NewDirectory, NewDirectoryError, create_directory, give_away,
+    AuthMethod, NewDirectory, NewDirectoryError, ReplicaSettings, create_directory, give_away,
 };
 pub use ordinary_directory::OrdinaryDirectory;

@@ -82,13 +82,17 @@ pub struct NewDirectory {
     pub owner: Option<(u32, u32)>,
     /// Whether the first start takes the volume by force from its current owner.
     pub force: bool,
-    /// For a replica: the server that it follows.
-    pub follows: Option<FollowedServer>,
+    /// `None` for a writer.
+    pub replica: Option<ReplicaSettings>,
 }
 
-/// The sources of a replica's log.
+/// The settings that only a replica needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FollowedServer {
+pub struct ReplicaSettings {
+    /// `cluster_name`. Without it, the replica is named after its directory.
+    pub name: Option<String>,
+    /// `pg_quorum.failover_priority`.
+    pub priority: u16,
     /// The connection string for the volume's writer (`primary_conninfo`).
     pub conninfo: String,
     /// The command that gets log that the writer no longer has.
@@ -197,7 +201,7 @@ fn fill(new: &NewDirectory) -> Result<ComputeIdentity, NewDirectoryError> {
         host_based_authentication(&new.auth).as_bytes(),
     )?;
     write(pgdata, "pg_ident.conf", IDENT.as_bytes())?;
-    if new.follows.is_some() {
+    if new.replica.is_some() {
         write(pgdata, "standby.signal", b"")?;
     }
     place_tripwire(pgdata, new.volume.volume)?;
@@ -300,17 +304,20 @@ fn settings(new: &NewDirectory) -> String {
     if let Ok(control) = ControlFile::parse(&new.volume.control_file) {
         text.push_str(&limits(&control));
     }
-    if let Some(followed) = &new.follows {
+    if let Some(replica) = &new.replica {
         let _ = write!(
             text,
-            "\n# This server is a replica: it has standby.signal in its data directory. It gets the log from the volume's writer, and\n\
-             # from the storage nodes what the writer no longer has. To allow for failovers, name all servers of the volume in\n\
-             # primary_conninfo, with target_session_attrs=read-write.\n\
+            "\n# While standby.signal is in the data directory, this server is a replica. It gets the log from the volume's writer,\n\
+             # whose host and port replace those in primary_conninfo, and from the storage nodes what the writer no longer has.\n\
              primary_conninfo = {}\n\
              restore_command = {}\n\
-             wal_retrieve_retry_interval = 1s\n\n",
-            quoted(&followed.conninfo),
-            quoted(&followed.restore_command)
+             wal_retrieve_retry_interval = 1s\n\
+             cluster_name = {}\n\
+             pg_quorum.failover_priority = {}\n\n",
+            quoted(&replica.conninfo),
+            quoted(&replica.restore_command),
+            quoted(replica.name.as_deref().unwrap_or_default()),
+            replica.priority,
         );
     }
     text + &time_zone_settings()
@@ -417,7 +424,7 @@ mod tests {
             auth: AuthMethod::default(),
             owner: None,
             force: true,
-            follows: None,
+            replica: None,
         }
     }
 
@@ -446,7 +453,9 @@ mod tests {
     fn a_replica_has_the_servers_signal_and_follows_the_writer() {
         let parent = tempfile::tempdir().unwrap();
         let mut new = new(parent.path().join("replica"));
-        new.follows = Some(FollowedServer {
+        new.replica = Some(ReplicaSettings {
+            name: None,
+            priority: 1,
             conninfo: "host=a password='it''s'".to_owned(),
             restore_command: "quorumctl wal fetch %f \"%p\"".to_owned(),
         });

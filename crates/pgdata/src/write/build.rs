@@ -19,7 +19,7 @@ use super::clear::{PRIVATE_TABLESPACES, read_directory, remove_tree};
 use super::reconcile::{self, Tablespace};
 use super::state_files::{Origin, origins_to_file, with_crc};
 use crate::OWN_DIRECTORY;
-use crate::compute::{is_marked, mark_tablespace};
+use crate::compute::{is_marked, mark_tablespace, unlink_former_user};
 use crate::failure::{Failure, Result};
 use crate::layout::{BLOCKS_PER_FILE, Layout, SLRU_PAGES_PER_FILE};
 use crate::parallel;
@@ -185,7 +185,7 @@ impl<'a> Builder<'a> {
         let mut locations = self.tablespaces.iter().filter_map(recorded_location);
         locations.try_for_each(|location| {
             let folder = location.join(self.layout.version_directory());
-            mark_tablespace(&location, &folder, *volume)
+            mark_tablespace(&self.layout.join(""), &location, &folder, *volume)
         })
     }
 
@@ -356,6 +356,7 @@ fn make_tablespace(layout: &Layout, place: &TablespacePlace, tablespace: &Tables
             .hint("Create it, empty and owned by the user that runs the server, then start again.")
         })?;
         if let TablespacePlace::AsRecorded(volume) = place {
+            unlink_former_user(location, tablespace.spc, *volume)?;
             empty_location(location, &location.join(layout.version_directory()), *volume)?;
         }
         std::os::unix::fs::symlink(location, &link).map_err(Failure::file("create link", &link))?;
@@ -365,7 +366,7 @@ fn make_tablespace(layout: &Layout, place: &TablespacePlace, tablespace: &Tables
     fs::create_dir_all(&version_directory).map_err(Failure::file("create directory", &version_directory))?;
     match (place, location) {
         (TablespacePlace::AsRecorded(volume), Some(location)) => {
-            mark_tablespace(&location, &version_directory, *volume)
+            mark_tablespace(&layout.join(""), &location, &version_directory, *volume)
         }
         _ => Ok(()),
     }

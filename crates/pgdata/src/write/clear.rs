@@ -275,7 +275,7 @@ mod tests {
         }
         let volume = VolumeId::random();
         let version_directory = elsewhere.path().join("PG_15_202209061");
-        mark_tablespace(elsewhere.path(), &version_directory, volume).unwrap();
+        mark_tablespace(pgdata.path(), elsewhere.path(), &version_directory, volume).unwrap();
         clear(&layout, Keep::Nothing, OldFiles::Remove, volume).unwrap();
         for file in gone {
             assert!(!layout.join(file).exists(), "{file}");

@@ -21,6 +21,7 @@
 //! It does not know the bytes of records, files, connections, or which peers exist.
 
 mod addresses;
+mod announce;
 mod append;
 mod assign;
 mod lease;
@@ -41,6 +42,7 @@ pub use meta_format::{MetaError, VERSION as META_VERSION, decode_meta, encode_me
 pub use promise::{Granted, MAX_EPOCH_STEP, PromiseRequest};
 pub use start::{StartProgress, StartRequest};
 
+use crate::succession::Registry;
 use crate::{Monotonic, Refusal, Refused, RequestContext};
 use std::time::Duration;
 
@@ -99,6 +101,7 @@ pub struct SegmentMachine {
     log_end: Lsn,
     pgmrpl: Lsn,
     lease: Lease,
+    registry: Registry,
     /// Whether a promise is waiting for the log to be drained.
     draining: bool,
     refresh_is_due: bool,
@@ -137,6 +140,7 @@ impl SegmentMachine {
             log_end: scl,
             pgmrpl: Lsn::INVALID,
             lease,
+            registry: Registry::default(),
             draining: false,
             refresh_is_due: false,
             damaged,
@@ -247,6 +251,11 @@ impl SegmentMachine {
     /// is due.
     pub fn take_back(&mut self, before: SegmentMachine) {
         let failed = std::mem::replace(self, before);
+        if failed.meta.promised == self.meta.promised {
+            // The writer relies on renewals that were confirmed in the meantime.
+            self.lease = failed.lease;
+        }
+        self.registry = failed.registry;
         self.damaged = failed.damaged;
         self.has_holes = failed.has_holes;
         self.read_only = failed.read_only;

@@ -60,6 +60,7 @@ impl SegmentMachine {
         }
         if epoch > self.meta.promised {
             self.refuse_rival(&request, now)?;
+            self.lease.reset_length();
             // A contender's lease begins with its first promise and is extended only when it starts. If two contenders
             // block each other, both leases therefore expire.
             if self.meta.owner.as_ref().map(|owner| owner.compute) != Some(request.owner.compute) {

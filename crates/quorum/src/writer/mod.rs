@@ -17,4 +17,4 @@ pub use attachment::Attachment;
 pub use choose::{ChooseError, ChosenLog, choose_log};
 pub use fenced::Fenced;
 pub use takeover::{Attempt, Obstacle, Takeover, Verdict};
-pub use witnesses::{Succession, Testimony, number_to_pass, succession};
+pub use witnesses::{Tenure, Testimony, number_to_pass, tenure};

@@ -26,7 +26,7 @@ pub enum Testimony<'a> {
 
 /// Whether another owner may have held the volume since `compute` did.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Succession {
+pub enum Tenure {
     /// A write quorum may have started epochs of other owners, if silent segments are counted.
     Superseded(Holder),
     /// No other owner can have held the volume between the owner's last epoch and this number.
@@ -34,12 +34,12 @@ pub enum Succession {
 }
 
 /// Judges whether `compute`, which last held the volume under the epoch number `last_held`, has lost it.
-pub fn succession<'a>(
+pub fn tenure<'a>(
     quorum: &QuorumSet,
     compute: ComputeId,
     last_held: u64,
     testimony: impl Fn(SegmentId) -> Testimony<'a>,
-) -> Succession {
+) -> Tenure {
     let later = |segment| match testimony(segment) {
         Testimony::Holder(Some(holder))
             if holder.owner.compute != compute && holder.epoch.number > last_held =>
@@ -56,8 +56,8 @@ pub fn succession<'a>(
     let may_have_started =
         |segment| later(segment).is_some() || matches!(testimony(segment), Testimony::Silent);
     match latest {
-        Some(holder) if quorum.is_write_quorum(may_have_started) => Succession::Superseded(holder.clone()),
-        latest => Succession::Unbroken {
+        Some(holder) if quorum.is_write_quorum(may_have_started) => Tenure::Superseded(holder.clone()),
+        latest => Tenure::Unbroken {
             until: latest
                 .map_or(Epoch::NONE, |holder| holder.epoch)
                 .number
@@ -89,10 +89,10 @@ mod tests {
 
     /// For each segment, `m` means that this compute started the last epoch there, `o` that the other one did, and `.`
     /// that the segment is silent.
-    fn judge(segments: &str) -> Succession {
+    fn judge(segments: &str) -> Tenure {
         let (mine, other) = (holder(1, 5), holder(2, 6));
         let quorum = QuorumSet::new((0..6).map(|index| SegmentId(Uuid::from_u128(index))));
-        succession(&quorum, ME, 5, |segment| {
+        tenure(&quorum, ME, 5, |segment| {
             match segments.as_bytes()[segment.0.as_u128() as usize] {
                 b'm' => Testimony::Holder(Some(&mine)),
                 b'o' => Testimony::Holder(Some(&other)),
@@ -104,9 +104,9 @@ mod tests {
     #[test]
     fn a_start_that_no_write_quorum_can_have_had_supersedes_nobody() {
         for unbroken in ["ommmmm", "oommmm", "ooommm", "omm.m.", "oomm.m"] {
-            assert_eq!(judge(unbroken), Succession::Unbroken { until: 6 }, "{unbroken}");
+            assert_eq!(judge(unbroken), Tenure::Unbroken { until: 6 }, "{unbroken}");
         }
-        assert_eq!(judge("mm...."), Succession::Unbroken { until: 5 });
+        assert_eq!(judge("mm...."), Tenure::Unbroken { until: 5 });
     }
 
     #[test]
@@ -114,7 +114,7 @@ mod tests {
         for superseded in ["oooooo", "oooomm", "omm...", "oom.m.", "ooom.m"] {
             assert_eq!(
                 judge(superseded),
-                Succession::Superseded(holder(2, 6)),
+                Tenure::Superseded(holder(2, 6)),
                 "{superseded}"
             );
         }

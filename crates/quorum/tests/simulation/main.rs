@@ -7,6 +7,7 @@
 
 mod node;
 mod random;
+mod succession;
 mod world;
 
 use world::{Stats, World};
@@ -25,8 +26,8 @@ fn run(seed: u64) -> Stats {
     world.stats
 }
 
-#[test]
-fn nothing_that_was_acknowledged_is_lost() {
+/// Runs a simulation with each seed, and returns the results.
+fn for_each_seed<T>(run: fn(u64) -> T) -> Vec<T> {
     let given = std::env::var("PG_QUORUM_TEST_SEED").ok();
     let is_full =
         std::env::var_os("PG_QUORUM_TEST_FULL").is_some_and(|value| value != "0" && !value.is_empty());
@@ -34,15 +35,24 @@ fn nothing_that_was_acknowledged_is_lost() {
         Some(seed) => seed..seed + 1,
         None => 1..1 + if is_full { SEEDS_FULL } else { SEEDS },
     };
-    let mut total = Stats::default();
+    let mut results = Vec::new();
     for seed in seeds {
         let outcome = std::panic::catch_unwind(|| run(seed));
-        total.add(outcome.unwrap_or_else(|_| {
+        results.push(outcome.unwrap_or_else(|_| {
             panic!(
                 "seed {seed} fails; to replay it: \
                  PG_QUORUM_TEST_SEED={seed} cargo test --release -p quorum --test simulation"
             )
         }));
+    }
+    results
+}
+
+#[test]
+fn nothing_that_was_acknowledged_is_lost() {
+    let mut total = Stats::default();
+    for stats in for_each_seed(run) {
+        total.add(stats);
     }
     println!("{total:?}");
     // A simulation in which nothing happens proves nothing.

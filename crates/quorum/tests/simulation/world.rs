@@ -10,7 +10,7 @@ use quorum::segment::{
 };
 use quorum::watermark::{SegmentReport, Watermarks};
 use quorum::writer::{
-    Attempt, ChosenLog, Obstacle, Succession, Takeover, Testimony, Verdict, number_to_pass, succession,
+    Attempt, ChosenLog, Obstacle, Takeover, Tenure, Testimony, Verdict, number_to_pass, tenure,
 };
 use quorum::{QuorumSet, RequestContext};
 use types::{
@@ -260,8 +260,8 @@ impl World {
         let current = &self.writers[writer].takeover;
         let (compute, held) = (current.owner().compute, current.epoch().number);
         let last_held = match self.judge(compute, held) {
-            Succession::Superseded(_) => return,
-            Succession::Unbroken { until } => until,
+            Tenure::Superseded(_) => return,
+            Tenure::Unbroken { until } => until,
         };
         self.attempt(compute, above, last_held, false, Some(writer));
     }
@@ -309,12 +309,12 @@ impl World {
     }
 
     /// Returns the conclusion of a survey that does not reach every segment.
-    fn judge(&mut self, compute: ComputeId, last_held: u64) -> Succession {
+    fn judge(&mut self, compute: ComputeId, last_held: u64) -> Tenure {
         let silent: BTreeSet<usize> = (0..self.random.below(4))
             .map(|_| self.random.below(NODES))
             .collect();
         let quorum = QuorumSet::of(&membership());
-        succession(&quorum, compute, last_held, |segment| {
+        tenure(&quorum, compute, last_held, |segment| {
             let node = index_of(segment);
             match silent.contains(&node) {
                 true => Testimony::Silent,
@@ -354,7 +354,7 @@ impl World {
                 let node = self.random.below(NODES);
                 self.nodes[node].refresh_meta();
             }
-            87 => self.check_succession(),
+            87 => self.check_tenure(),
             88 => self.send_wrong_numbers(),
             89.. => self.write(),
             _ => {}
@@ -730,7 +730,7 @@ impl World {
     }
 
     /// Checks that a compute that has lost the volume to another one finds out, whichever segments are silent.
-    fn check_succession(&mut self) {
+    fn check_tenure(&mut self) {
         if self.holders.is_empty() {
             return;
         }
@@ -739,7 +739,7 @@ impl World {
         if self.holders.iter().any(was_taken) {
             let judged = self.judge(compute, held);
             assert!(
-                matches!(judged, Succession::Superseded(_)),
+                matches!(judged, Tenure::Superseded(_)),
                 "{compute} held epoch {held}, others have held the volume since: {judged:?}"
             );
         }

@@ -104,7 +104,7 @@ pub async fn new_directory(invocation: &Invocation<'_>, flags: &DirectoryFlags) 
         auth: auth_method(flags.auth.as_deref()),
         owner,
         force: false,
-        follows: None,
+        replica: None,
     })
 }
 

@@ -1,27 +1,53 @@
-//! `quorumctl failover`: orders a compute to take the volume.
+//! `quorumctl failover`: makes another server the volume's writer.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use clap::Args;
-use pgdata::{ComputeIdentity, DirectoryContents, is_replicas_directory, request_force, request_takeover};
+use clap::{ArgGroup, Args};
+use client::ServerList;
+use pgdata::{ComputeIdentity, DirectoryContents, request_force};
+use quorum::succession::ServerReport;
 use serde::Serialize;
 
+use super::replica::{address, server_list};
 use crate::invocation::Invocation;
-use crate::output::print_json;
+use crate::output::{print_json, print_text};
 
-/// Order a compute to take the volume from its owner at its next start.
+/// How often to check whether the replica has become the writer.
+const POLL: Duration = Duration::from_millis(50);
+/// How long a server that has just started may take to announce itself.
+const LISTING_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a replica may run without a claim before its order counts as not carried out.
+const CLAIM_PATIENCE: Duration = Duration::from_secs(5);
+
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Example:\n  quorumctl failover -D /var/lib/postgresql/15/replica\n  pg_ctl -D /var/lib/postgresql/15/replica restart\n\nA replica becomes a writer. Its start waits until the lease of a dead owner has expired, and is refused while the owner\nis alive. With --force, the start takes the volume from any owner, also for a compute that was fenced. This is valid for\none start."
+    group(ArgGroup::new("server").required(true).args(["to", "pgdata"])),
+    after_help = "Examples:\n  quorumctl --nodes 10.0.0.1:7101,… failover --to replica-1\n  quorumctl failover -D /var/lib/postgresql/15/main --force\n\nWith --to, the writer ends its sessions and hands the volume over to a running replica. With -D and --force, the next\nstart of that directory takes the volume from any owner, even if the directory was fenced."
 )]
 pub struct FailoverCommand {
-    /// The compute's data directory
+    /// The running replica that becomes the writer: its name, address or compute, as in `replica list`
+    #[arg(long, value_name = "NAME", conflicts_with = "force")]
+    to: Option<String>,
+    /// Wait this long for the replica to become the writer
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, conflicts_with = "pgdata")]
+    timeout: u32,
+    /// The data directory whose next start takes the volume; requires --force
     #[arg(short = 'D', long = "pgdata", value_name = "DIR")]
-    pgdata: PathBuf,
-    /// Confirm that the volume may be taken even from a live server, which is then fenced and stops
+    pgdata: Option<PathBuf>,
+    /// Confirm that the volume may be taken even from a live server, which is then fenced
     #[arg(long)]
     force: bool,
+}
+
+#[derive(Serialize, Debug)]
+struct Writer {
+    name: String,
+    compute: String,
+    host: Option<String>,
+    port: u16,
+    epoch: u64,
 }
 
 #[derive(Serialize, Debug)]
@@ -31,8 +57,89 @@ struct Ordered {
     volume: Option<String>,
 }
 
-pub fn run(invocation: &Invocation<'_>, command: &FailoverCommand) -> Result<bool> {
-    let pgdata = std::path::absolute(&command.pgdata)?;
+pub async fn run(invocation: &Invocation<'_>, command: &FailoverCommand) -> Result<bool> {
+    match (&command.to, &command.pgdata) {
+        (Some(name), _) => hand_over(invocation, name, Duration::from_secs(command.timeout.into())).await?,
+        (None, Some(pgdata)) if command.force => force_next_start(invocation, pgdata)?,
+        (None, _) => bail!(
+            "a failover with -D takes the volume from its owner, even from a live server. If you want this, add --force. To make a running replica the writer, use --to NAME. Any other compute takes the volume at its start, once the owner's lease has expired"
+        ),
+    }
+    Ok(true)
+}
+
+async fn hand_over(invocation: &Invocation<'_>, name: &str, timeout: Duration) -> Result<()> {
+    let list = server_list(invocation).await?;
+    let began = Instant::now();
+    let mut server = loop {
+        match find(&list.servers().await?, name) {
+            Err(_) if began.elapsed() < LISTING_PATIENCE => tokio::time::sleep(POLL).await,
+            found => break found?.clone(),
+        }
+    };
+    if server.is_replica() {
+        list.order_handover(server.compute).await?;
+        let Ok(outcome) = tokio::time::timeout(timeout, wait_until_writer(&list, &server)).await else {
+            bail!(
+                "{name} has not become the writer within {} s, but may still do so: see its log",
+                timeout.as_secs()
+            );
+        };
+        server = outcome?;
+    }
+    if !invocation.json {
+        let (address, epoch) = (address(&server), server.epoch);
+        return print_text(&format!(
+            "{} ({address}) is the writer, under epoch {epoch}.\n",
+            server.name
+        ));
+    }
+    print_json(&Writer {
+        name: server.name,
+        compute: server.compute.to_string(),
+        host: server.host,
+        port: server.port,
+        epoch: server.epoch,
+    })
+}
+
+fn find<'a>(servers: &'a [ServerReport], name: &str) -> Result<&'a ServerReport> {
+    let is_meant = |server: &&ServerReport| {
+        server.name == name || address(server) == name || server.compute.to_string() == name
+    };
+    let meant: Vec<&ServerReport> = servers.iter().filter(is_meant).collect();
+    let describe = |server: &ServerReport| format!("{} ({})", server.name, address(server));
+    let all = servers.iter().map(describe).collect::<Vec<_>>().join(", ");
+    match meant[..] {
+        [server] => Ok(server),
+        [] if servers.is_empty() => bail!("no server of the volume is running"),
+        [] => bail!("no running server is named \"{name}\": expected one of {all}"),
+        _ => bail!("several servers are named \"{name}\": give the address of one of {all}"),
+    }
+}
+
+async fn wait_until_writer(list: &ServerList, replica: &ServerReport) -> Result<ServerReport> {
+    let mut last_progress = Instant::now();
+    loop {
+        tokio::time::sleep(POLL).await;
+        let mut servers = list.servers().await?.into_iter();
+        match servers.find(|server| server.compute == replica.compute) {
+            Some(server) if !server.is_replica() => return Ok(server),
+            Some(server) if server.claim.is_none() => {}
+            // It has claimed the volume, or is silent while it restarts.
+            _ => last_progress = Instant::now(),
+        }
+        if last_progress.elapsed() >= CLAIM_PATIENCE {
+            bail!(
+                "{} is still a replica: see its log. It needs four storage nodes, and a token that allows writing",
+                replica.name
+            );
+        }
+    }
+}
+
+fn force_next_start(invocation: &Invocation<'_>, pgdata: &Path) -> Result<()> {
+    let pgdata = std::path::absolute(pgdata)?;
     // A cluster whose import has not finished also has an identity.
     let is_compute = DirectoryContents::of(&pgdata)? == DirectoryContents::Cache;
     let identity = ComputeIdentity::load(&pgdata)?;
@@ -42,30 +149,42 @@ pub fn run(invocation: &Invocation<'_>, command: &FailoverCommand) -> Result<boo
             pgdata.display()
         );
     };
-    let is_replica = is_replicas_directory(&pgdata);
-    if !(command.force || is_replica) {
-        bail!(
-            "a failover takes the volume from its owner, even from a live server, which then stops. If you want this, add --force. Otherwise, just start this compute: it takes the volume over once the owner's lease has expired"
-        );
-    }
-    if command.force {
-        request_force(&pgdata)?;
-    }
-    if is_replica {
-        request_takeover(&pgdata)?;
-    }
-    let ordered = Ordered {
-        compute: identity.compute.to_string(),
-        volume: identity.volume.map(|volume| volume.to_string()),
-        pgdata,
-    };
+    request_force(&pgdata)?;
     if invocation.json {
-        print_json(&ordered)?;
-    } else {
-        let dir = ordered.pgdata.display();
-        println!(
-            "The next start of {dir} takes the volume: pg_ctl -D {dir} start (or restart, if it is running)"
+        return print_json(&Ordered {
+            compute: identity.compute.to_string(),
+            volume: identity.volume.map(|volume| volume.to_string()),
+            pgdata,
+        });
+    }
+    let dir = pgdata.display();
+    print_text(&format!(
+        "The next start of {dir} takes the volume: pg_ctl -D {dir} start (or restart, if it is running)\n"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorum::succession::ServerState;
+    use types::ComputeId;
+
+    use super::*;
+
+    /// Debian names every cluster `15/main`.
+    #[test]
+    fn servers_of_the_same_name_are_told_apart_by_address_or_compute() {
+        let servers = ["db1", "db2"].map(|host| ServerReport {
+            name: "15/main".to_owned(),
+            host: Some(host.to_owned()),
+            port: 5432,
+            ..ServerReport::new(ComputeId::random(), ServerState::Streaming)
+        });
+        let said = find(&servers, "15/main").unwrap_err().to_string();
+        assert!(said.contains("several") && said.contains("db2:5432"), "{said}");
+        assert_eq!(find(&servers, "db2:5432").unwrap(), &servers[1]);
+        assert_eq!(
+            find(&servers, &servers[0].compute.to_string()).unwrap(),
+            &servers[0]
         );
     }
-    Ok(true)
 }

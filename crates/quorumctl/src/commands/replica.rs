@@ -4,13 +4,15 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use pgdata::{FollowedServer, create_directory};
+use client::{ServerList, observe_volume};
+use pgdata::{ReplicaSettings, create_directory};
+use quorum::succession::{MAX_NAME_BYTES, ServerReport};
 use serde::Serialize;
 
 use super::compute::{DirectoryFlags, new_directory};
 use super::wal::restore_command;
 use crate::invocation::Invocation;
-use crate::output::{print_json, print_text};
+use crate::output::{bytes, print_json, print_text, table};
 
 #[derive(Subcommand, Debug)]
 pub enum ReplicaCommand {
@@ -19,16 +21,50 @@ pub enum ReplicaCommand {
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 replica create -D /var/lib/postgresql/15/replica --port 5433 --primary 'host=10.0.1.1 user=replicator'\n  pg_ctl -D /var/lib/postgresql/15/replica start\n\nThe replica reads the same volume as its writer, so no data is copied. The writer must allow replication connections\nfrom it in pg_hba.conf."
     )]
     Create(Create),
+    /// Show the running replicas: state, read point, lag, holds and priority
+    List,
 }
 
 #[derive(Args, Debug)]
 pub struct Create {
     #[command(flatten)]
     directory: DirectoryFlags,
-    /// How the replica connects to the volume's writer, as for primary_conninfo. With several hosts and
-    /// target_session_attrs=read-write, it follows the writer to another server
+    /// How the replica connects to the volume's writer, as for primary_conninfo. The replica replaces host and port
+    /// with those of the current writer
     #[arg(long, value_name = "CONNINFO")]
     primary: String,
+    /// The replica's name, as the setting cluster_name [default: the name of its directory]
+    #[arg(long, value_parser = parse_name)]
+    name: Option<String>,
+    /// The replica with the highest priority succeeds a writer that is lost; with 0, this one never does so by itself
+    #[arg(long, default_value_t = 1)]
+    priority: u16,
+}
+
+/// Accepts the names that PostgreSQL leaves as they are (`check_cluster_name`, guc.c 15.18).
+fn parse_name(name: &str) -> Result<String, String> {
+    let is_printable = name.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+    match is_printable && (1..=MAX_NAME_BYTES).contains(&name.len()) {
+        true => Ok(name.to_owned()),
+        false => Err(format!(
+            "expected 1 to {MAX_NAME_BYTES} printable ASCII characters"
+        )),
+    }
+}
+
+/// A row of `replica list`, with the columns of the view `quorum.replicas`.
+#[derive(Serialize, Debug)]
+struct ReplicaRow<'a> {
+    name: &'a str,
+    state: &'static str,
+    read_point: u64,
+    lag_bytes: u64,
+    lag_ms: f64,
+    holds: u32,
+    priority: u32,
+    host: Option<&'a str>,
+    port: u16,
+    compute: String,
 }
 
 #[derive(Serialize, Debug)]
@@ -41,12 +77,15 @@ struct Created {
 pub async fn run(invocation: &Invocation<'_>, command: &ReplicaCommand) -> Result<bool> {
     match command {
         ReplicaCommand::Create(create) => make(invocation, create).await,
+        ReplicaCommand::List => list(invocation).await,
     }
 }
 
 async fn make(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
     let mut new = new_directory(invocation, &create.directory).await?;
-    new.follows = Some(FollowedServer {
+    new.replica = Some(ReplicaSettings {
+        name: create.name.clone(),
+        priority: create.priority,
         conninfo: create.primary.clone(),
         restore_command: restore_command(invocation, new.volume.volume)?,
     });
@@ -62,8 +101,79 @@ async fn make(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
     }
     let dir = created.pgdata.display();
     print_text(&format!(
-        "{dir} is a read replica of volume {}.\nReview postgresql.conf, then start the server: pg_ctl -D {dir} start\n",
+        "{dir} is a read replica of volume {}.\nReview postgresql.conf, then start the server: pg_ctl -D {dir} start\n\
+         Set primary_conninfo on the writer, too, so that it goes on as a replica after a failover.\n",
         created.volume
     ))?;
     Ok(true)
+}
+
+async fn list(invocation: &Invocation<'_>) -> Result<bool> {
+    let servers = server_list(invocation).await?.servers().await?;
+    let replicas = servers.iter().filter(|server| server.is_replica());
+    if invocation.json {
+        print_json(&replicas.map(json_row).collect::<Vec<_>>())?;
+        return Ok(true);
+    }
+    let header = [
+        "NAME",
+        "STATE",
+        "READ POINT",
+        "LAG",
+        "LAG MS",
+        "HOLDS",
+        "PRIORITY",
+        "ADDRESS",
+        "COMPUTE",
+    ];
+    let rows: Vec<Vec<String>> = replicas.map(text_row).collect();
+    let writer = match servers.iter().find(|server| !server.is_replica()) {
+        Some(writer) => format!("The writer is {} ({}).", writer.name, address(writer)),
+        None => "No writer is running.".to_owned(),
+    };
+    print_text(&format!("{}\n{writer}\n", table(&header, &rows)))?;
+    Ok(true)
+}
+
+fn json_row(replica: &ServerReport) -> ReplicaRow<'_> {
+    ReplicaRow {
+        name: &replica.name,
+        state: replica.state_name(),
+        read_point: replica.read_point.0,
+        lag_bytes: replica.lag_bytes,
+        lag_ms: replica.lag_ms(),
+        holds: replica.holds,
+        priority: replica.priority,
+        host: replica.host.as_deref(),
+        port: replica.port,
+        compute: replica.compute.to_string(),
+    }
+}
+
+fn text_row(replica: &ServerReport) -> Vec<String> {
+    vec![
+        replica.name.clone(),
+        replica.state_name().to_owned(),
+        replica.read_point.to_string(),
+        bytes(replica.lag_bytes),
+        format!("{:.1}", replica.lag_ms()),
+        replica.holds.to_string(),
+        replica.priority.to_string(),
+        address(replica),
+        replica.compute.to_string(),
+    ]
+}
+
+/// Connects to the nodes of the volume, which list its servers.
+pub async fn server_list(invocation: &Invocation<'_>) -> Result<ServerList> {
+    let config = invocation.config()?;
+    Ok(ServerList::new(
+        observe_volume(&config).await?,
+        &config.transport,
+    )?)
+}
+
+/// Returns a server's `host:port`.
+pub fn address(server: &ServerReport) -> String {
+    format!("{}:{}", server.host.as_deref().unwrap_or("local"), server.port)
 }

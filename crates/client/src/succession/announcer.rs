@@ -1,0 +1,150 @@
+//! Announces a server to the segments again and again. No segment waits for another.
+
+use std::time::Duration;
+
+use proto::v1;
+use quorum::succession::{Announcement, Outlook, Outlooks};
+use quorum::{Monotonic, RequestContext};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use types::{Epoch, Membership, SegmentId};
+
+use super::{lease_clock, outlook_of};
+use crate::channel::NodeClient;
+use crate::{Attachment, ConfigError, Transport};
+
+/// How often to announce a server.
+const INTERVAL: Duration = Duration::from_millis(300);
+/// The same for a replica with a claim, which waits for the writer or for a rival.
+const CLAIM_INTERVAL: Duration = Duration::from_millis(15);
+/// The most answers that may wait to be recorded.
+const QUEUED_ANSWERS: usize = 16;
+
+struct Answer {
+    segment: SegmentId,
+    outlook: Outlook,
+    asked_at: Monotonic,
+}
+
+/// The tasks that announce one server, and the answers that they have received. Dropping it ends the tasks.
+pub struct Announcer {
+    transport: Transport,
+    announcement: watch::Sender<Announcement>,
+    /// The epoch and the addresses that the tasks use.
+    target: Option<(Epoch, Membership)>,
+    tasks: JoinSet<()>,
+    sender: mpsc::Sender<Answer>,
+    answers: mpsc::Receiver<Answer>,
+    outlooks: Outlooks,
+}
+
+impl Announcer {
+    /// Begins to announce, on the current tokio runtime.
+    ///
+    /// # Errors
+    /// If a member's address is invalid.
+    pub fn start(
+        attachment: &Attachment,
+        announcement: Announcement,
+        transport: Transport,
+    ) -> Result<Announcer, ConfigError> {
+        let (sender, answers) = mpsc::channel(QUEUED_ANSWERS);
+        let mut announcer = Announcer {
+            transport,
+            announcement: watch::Sender::new(announcement),
+            target: None,
+            tasks: JoinSet::new(),
+            sender,
+            answers,
+            outlooks: Outlooks::new(attachment.quorum()),
+        };
+        announcer.follow(attachment)?;
+        Ok(announcer)
+    }
+
+    /// Continues with the epoch and the addresses of `attachment`.
+    ///
+    /// # Errors
+    /// If a member's address is invalid.
+    pub fn follow(&mut self, attachment: &Attachment) -> Result<(), ConfigError> {
+        let target = Some((attachment.epoch, attachment.membership.clone()));
+        if self.target == target {
+            return Ok(());
+        }
+        let mut tasks = JoinSet::new();
+        for member in &attachment.membership.members {
+            tasks.spawn(announce_to(
+                NodeClient::new(&member.address, &self.transport)?,
+                attachment.context(member.segment),
+                self.announcement.subscribe(),
+                self.sender.clone(),
+            ));
+        }
+        (self.target, self.tasks) = (target, tasks);
+        Ok(())
+    }
+
+    /// Replaces the announcement. A change of the claim or the lease is sent immediately, and the rest when it is due.
+    pub fn set(&self, new: Announcement) {
+        self.announcement.send_if_modified(|current| {
+            let is_urgent = (current.report.claim, current.lease) != (new.report.claim, new.lease);
+            *current = new;
+            is_urgent
+        });
+    }
+
+    /// Waits for answers, at most for `longest`, and records them. No answer is lost if the wait is canceled.
+    pub async fn receive(&mut self, longest: Duration) {
+        let mut answers = Vec::new();
+        let receiving = self.answers.recv_many(&mut answers, QUEUED_ANSWERS);
+        // Silence shows in the age of the answers.
+        let _ = tokio::time::timeout(longest, receiving).await;
+        for answer in answers {
+            self.outlooks
+                .record(answer.segment, answer.outlook, answer.asked_at, lease_clock());
+        }
+    }
+
+    /// Returns the recorded answers. Their times are those of [`lease_clock`].
+    pub fn outlooks(&self) -> &Outlooks {
+        &self.outlooks
+    }
+}
+
+async fn announce_to(
+    node: NodeClient,
+    context: RequestContext,
+    mut announcements: watch::Receiver<Announcement>,
+    answers: mpsc::Sender<Answer>,
+) {
+    loop {
+        let announcement = announcements.borrow_and_update().clone();
+        let interval = match announcement.report.claim {
+            Some(_) => CLAIM_INTERVAL,
+            None => INTERVAL,
+        };
+        let request = v1::AnnounceRequest::from((context, announcement));
+        let asked_at = lease_clock();
+        let outcome = outlook_of(node.succession().announce(request)).await;
+        // All tasks are due at the same moments, so that their thread wakes once.
+        let elapsed = lease_clock().0.as_nanos() % interval.as_nanos();
+        let mut pause = interval - Duration::from_nanos_u128(elapsed);
+        // Failures are reported by those who send log to the segment, or read from it.
+        if let Ok(outlook) = outcome {
+            if !outlook.lease_remaining.is_zero() {
+                pause = pause.min(outlook.lease_remaining);
+            }
+            let answer = Answer {
+                segment: context.segment,
+                outlook,
+                asked_at,
+            };
+            if answers.send(answer).await.is_err() {
+                return;
+            }
+        }
+        if let Ok(Err(_dropped)) = tokio::time::timeout(pause, announcements.changed()).await {
+            return;
+        }
+    }
+}

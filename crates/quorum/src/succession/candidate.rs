@@ -1,0 +1,148 @@
+//! A replica's decision whether to become the writer.
+//!
+//! Taking the volume ends the replica's sessions, so only one replica should try. It first announces a claim, and goes on
+//! when a write quorum lists this claim and no other. Two write quorums have a segment in common, which has received one of
+//! two claims first. So at most one of two replicas goes on.
+
+use std::time::Duration;
+
+use types::ComputeId;
+
+use super::outlooks::Witness;
+use super::{Claim, Outlooks, ServerReport};
+use crate::Monotonic;
+
+/// How long to wait for each replica of a higher rank. It may be dead, or cut off from most nodes.
+const TURN: Duration = Duration::from_millis(400);
+/// How long a segment must have answered before its expired lease counts. After an outage of nodes or network, the writer
+/// gets this time to renew it.
+const SETTLING: Duration = Duration::from_secs(2);
+/// How long to wait for a writer that has stopped cleanly, because it may be restarting.
+const RESTART_GRACE: Duration = Duration::from_secs(5);
+/// How long to try to carry out an order.
+const ORDER_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The next step of a replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Decision {
+    /// Stay a replica, and announce no claim.
+    Follow,
+    /// Announce this claim.
+    Claim(Claim),
+    /// Restart as the writer.
+    Take(Claim),
+}
+
+/// A replica's part in succession, from one attach to the next.
+#[derive(Clone, Debug)]
+pub struct Candidate {
+    compute: ComputeId,
+    has_seen_lease: bool,
+    vacant_since: Option<Monotonic>,
+    ordered_until: Option<Monotonic>,
+    claimed_since: Option<Monotonic>,
+}
+
+impl Candidate {
+    pub fn new(compute: ComputeId) -> Candidate {
+        Candidate {
+            compute,
+            has_seen_lease: false,
+            vacant_since: None,
+            ordered_until: None,
+            claimed_since: None,
+        }
+    }
+
+    /// Orders this replica to become the writer, whatever its priority.
+    pub fn order(&mut self, now: Monotonic) {
+        self.ordered_until = Some(now.after(ORDER_PATIENCE));
+    }
+
+    /// Decides what to do. Must be called after each answer, and several times a second.
+    pub fn decide(&mut self, outlooks: &Outlooks, now: Monotonic) -> Decision {
+        self.observe(outlooks, now);
+        let Some(claim) = self.claim(outlooks, now) else {
+            self.claimed_since = None;
+            return Decision::Follow;
+        };
+        let claimed_since = *self.claimed_since.get_or_insert(now);
+        let is_unopposed = |witness: &Witness| {
+            let claimants = witness.outlook.reports().filter(|server| server.claim.is_some());
+            witness.asked_at >= claimed_since
+                && witness.outlook.lease_remaining.is_zero()
+                && claimants.map(|server| server.compute).eq([self.compute])
+        };
+        match outlooks.is_write_quorum(now, is_unopposed) {
+            true => Decision::Take(claim),
+            false => Decision::Claim(claim),
+        }
+    }
+
+    fn observe(&mut self, outlooks: &Outlooks, now: Monotonic) {
+        self.has_seen_lease |=
+            outlooks.is_write_quorum(now, |witness| !witness.outlook.lease_remaining.is_zero());
+        let is_vacant = outlooks.is_write_quorum(now, |witness| {
+            witness.outlook.lease_remaining.is_zero()
+                && witness.in_contact_since.until(witness.asked_at) >= SETTLING
+        });
+        self.vacant_since = is_vacant.then(|| self.vacant_since.unwrap_or(now));
+        // A single segment may have received an order that was given up long ago.
+        if outlooks.is_read_quorum(now, |witness| witness.outlook.successor == Some(self.compute)) {
+            self.order(now);
+        }
+        self.ordered_until.take_if(|end| *end <= now);
+    }
+
+    /// Returns the claim to announce.
+    fn claim(&mut self, outlooks: &Outlooks, now: Monotonic) -> Option<Claim> {
+        let claim = match self.ordered_until {
+            Some(_) => Claim::Planned,
+            None if self.is_turn(outlooks, now) => Claim::Unplanned,
+            None => return None,
+        };
+        // Of two claims that cross, the lower one is withdrawn. The order does not depend on read points, which move.
+        let has_begun = self.claimed_since.is_some() || claim == Claim::Planned;
+        let prevails = |rival: &ServerReport| match rival.claim {
+            Some(theirs) if rival.compute != self.compute => {
+                !has_begun || (theirs, rival.compute) > (claim, self.compute)
+            }
+            _ => false,
+        };
+        if outlooks.is_write_quorum(now, |witness| !witness.outlook.reports().any(prevails)) {
+            return Some(claim);
+        }
+        if outlooks.has_quorum(now) {
+            // Otherwise the winner would have to hand the volume over again.
+            self.ordered_until = None;
+        }
+        None
+    }
+
+    /// Whether the volume has been without a writer for so long that this replica should take it.
+    fn is_turn(&self, outlooks: &Outlooks, now: Monotonic) -> bool {
+        let Some(vacant_since) = self.vacant_since else {
+            return false;
+        };
+        let servers = outlooks.servers(now);
+        // The priority counts as the segments list it: it is 0 if the replica may not write.
+        let own = servers.iter().find(|server| server.compute == self.compute);
+        let Some(own) = own.filter(|own| own.priority > 0) else {
+            return false;
+        };
+        let is_stopped = outlooks
+            .fresh(now)
+            .any(|witness| witness.outlook.is_owner_stopped);
+        let grace = match (is_stopped, self.has_seen_lease) {
+            (false, _) => Duration::ZERO,
+            (true, true) => RESTART_GRACE,
+            // This replica was started to read a volume whose writer is stopped on purpose.
+            (true, false) => return false,
+        };
+        let rank = |server: &ServerReport| (server.priority, server.read_point, server.compute);
+        let higher = servers
+            .iter()
+            .filter(|server| server.is_replica() && rank(server) > rank(own));
+        vacant_since.until(now) >= grace + higher.map(|_| TURN).sum()
+    }
+}

@@ -1,0 +1,135 @@
+//! Refuses connections and statements while this server's data may be outdated, or it is changing its role.
+//!
+//! Every refusal has the SQLSTATE 57P03. It is the only one after which libpq tries its next host (`PQconnectPoll`,
+//! fe-connect.c 15.18).
+
+use std::ffi::c_int;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use pgrx::{PgLogLevel, PgSqlErrorCode, pg_guard, pg_sys};
+
+use crate::cache::Tick;
+use crate::pg::{clock, interrupts, listeners, report};
+use crate::settings;
+use crate::shared::{self, SharedState};
+
+type AuthenticationHook = Option<unsafe extern "C-unwind" fn(*mut pg_sys::Port, c_int)>;
+
+unsafe extern "C" {
+    /// `auth.h` 15.18.
+    static mut ClientAuthentication_hook: AuthenticationHook;
+}
+
+static NEXT_AUTHENTICATION: OnceLock<AuthenticationHook> = OnceLock::new();
+
+/// How long to wait for the renewal of a lease, so that a short stall causes no errors, and how often to check.
+const RENEWAL_PATIENCE: Duration = Duration::from_secs(1);
+const RENEWAL_POLL: Duration = Duration::from_millis(2);
+
+/// Adds the hook to its chain. Called in `_PG_init`.
+pub fn register() {
+    // SAFETY: in _PG_init, the place where hook variables are set.
+    unsafe {
+        let _ = NEXT_AUTHENTICATION.set(ClientAuthentication_hook);
+        ClientAuthentication_hook = Some(after_authentication);
+    }
+}
+
+/// Has no pgrx guard, and holds nothing that needs dropping: an error of the next hook passes through unchanged.
+unsafe extern "C-unwind" fn after_authentication(port: *mut pg_sys::Port, status: c_int) {
+    // SAFETY: PostgreSQL passes its live Port, which begins with the socket (libpq-be.h 15.18); the arguments are passed on.
+    unsafe {
+        if let Some(next) = NEXT_AUTHENTICATION.get().copied().flatten() {
+            next(port, status);
+        }
+        if status == pg_sys::STATUS_OK.cast_signed() {
+            admit_connection(listeners::is_unix_socket(*port.cast::<pg_sys::pgsocket>()));
+        }
+    }
+}
+
+/// Unix sockets stay open to administrators who want to know what is wrong. Their statements are checked all the same.
+#[pg_guard]
+unsafe extern "C-unwind" fn admit_connection(is_local: bool) {
+    let shared = shared::state();
+    refuse_if_changing_role(shared);
+    if !is_local {
+        refuse_if_outdated(shared, PgLogLevel::FATAL);
+    }
+}
+
+/// Whether [`admit_statement`] may have something to refuse. This is cheap, and raises no error.
+pub fn is_in_doubt(shared: &SharedState) -> bool {
+    is_changing_role(shared)
+        || shared.succession.is_lease_in_doubt()
+        || shared.quorum_silent_since().is_some()
+}
+
+/// Raises an error if the statement may not run.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn admit_statement() {
+    if let Some(shared) = shared::try_state() {
+        refuse_if_changing_role(shared);
+        refuse_if_outdated(shared, PgLogLevel::ERROR);
+    }
+}
+
+fn is_changing_role(shared: &SharedState) -> bool {
+    shared.fenced() || shared.succession.is_changing_role()
+}
+
+fn refuse_if_changing_role(shared: &SharedState) {
+    if is_changing_role(shared) {
+        let message = match shared.is_replica() {
+            true => "this replica is restarting",
+            false => "this server is no longer the writer of its volume",
+        };
+        report::fatal(PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW, message, |report| {
+            report
+        });
+    }
+}
+
+/// Refuses if another server may own the volume by now, and this one could not learn of it.
+fn refuse_if_outdated(shared: &SharedState, level: PgLogLevel) {
+    let Some(patience) = settings::stale_reads_timeout() else {
+        return;
+    };
+    let silence = shared
+        .quorum_silent_since()
+        .map_or(0, |since| clock::tick().since(since) / Tick::PER_SECOND);
+    let problem = if u64::from(silence) >= patience.as_secs() {
+        format!("has answered for {silence} s")
+    } else if !wait_for_lease(shared) {
+        "has renewed the writer's lease".to_owned()
+    } else {
+        return;
+    };
+    report::raise(
+        level,
+        PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
+        format!("no write quorum of storage nodes {problem}: this server's data may be outdated"),
+        |report| {
+            report
+                .set_detail("Another server may have taken over the volume and changed it in the meantime.")
+                .set_hint(
+                    "A superuser can connect through a Unix socket, and set pg_quorum.stale_reads_timeout to 0 in the session to read the data anyway. See the view quorum.segments for the state of the storage nodes.",
+                )
+        },
+    )
+}
+
+/// Waits a moment if the lease is in doubt. Returns false if it still is.
+fn wait_for_lease(shared: &SharedState) -> bool {
+    let began = Instant::now();
+    while shared.succession.is_lease_in_doubt() {
+        refuse_if_changing_role(shared);
+        interrupts::leave();
+        if began.elapsed() >= RENEWAL_PATIENCE {
+            return false;
+        }
+        std::thread::sleep(RENEWAL_POLL);
+    }
+    true
+}

@@ -1,0 +1,137 @@
+//! The address to which a replica's walreceiver connects.
+//!
+//! The nodes list the current writer with its host and port. These replace the ones in `primary_conninfo`, so a replica
+//! follows a failover without a change of its settings. Every second attempt uses the configured ones, in case the writer
+//! cannot be reached at the address that it announces.
+
+use std::ffi::{CStr, CString, c_char};
+use std::sync::OnceLock;
+
+use pgrx::{pg_guard, pg_sys};
+
+use crate::pg::patch::Patch;
+use crate::{settings, shared};
+
+type Connect = unsafe extern "C-unwind" fn(
+    *const c_char,
+    bool,
+    *const c_char,
+    *mut *mut c_char,
+) -> *mut pg_sys::WalReceiverConn;
+
+static ORIGINAL: OnceLock<Connect> = OnceLock::new();
+
+/// Returns the patch for `walrcv_connect` (`WalReceiverFunctionsType`, walreceiver.h 15.18). Called in `_PG_init`.
+pub fn find() -> Option<Patch> {
+    // SAFETY: the library's `_PG_init` only points the variable to its table. A walreceiver finds the library loaded.
+    let table = unsafe {
+        pg_sys::load_file(c"libpqwalreceiver".as_ptr(), false);
+        pg_sys::WalReceiverFunctions.as_ref()?
+    };
+    let original = table.walrcv_connect?;
+    let _ = ORIGINAL.set(original);
+    Some(Patch {
+        slot: &raw const table.walrcv_connect as usize,
+        expected: original as usize,
+        replacement: connect as Connect as usize,
+    })
+}
+
+/// Has no pgrx guard, and holds nothing that needs dropping: an ERROR passes through this frame unchanged.
+unsafe extern "C-unwind" fn connect(
+    conninfo: *const c_char,
+    is_logical: bool,
+    application: *const c_char,
+    error: *mut *mut c_char,
+) -> *mut pg_sys::WalReceiverConn {
+    let original = ORIGINAL.get().expect("the table was found");
+    // SAFETY: the caller's arguments, and a plain variable of this process.
+    unsafe {
+        let conninfo = match pg_sys::MyBackendType {
+            pg_sys::BackendType::B_WAL_RECEIVER => choose(conninfo),
+            _ => conninfo,
+        };
+        original(conninfo, is_logical, application, error)
+    }
+}
+
+/// Returns the connection string for this attempt. It is not freed: a walreceiver connects once in its life.
+///
+/// # Safety
+/// `configured` must be a C string.
+#[pg_guard]
+unsafe extern "C-unwind" fn choose(configured: *const c_char) -> *const c_char {
+    let shared = &shared::state().succession;
+    let writer = shared.servers().into_iter().find(|server| !server.is_replica());
+    let attempts = shared.connection_attempts();
+    shared.set_connection_attempts(attempts.wrapping_add(writer.is_some().into()));
+    if !settings::follow_writer() {
+        return configured;
+    }
+    let writer = writer.filter(|_| attempts.is_multiple_of(2));
+    let address = writer
+        .as_ref()
+        .and_then(|writer| Some((writer.host.as_deref()?, writer.port)));
+    // SAFETY: guaranteed by the caller.
+    let conninfo = to_writer(unsafe { CStr::from_ptr(configured) }.to_bytes(), address);
+    CString::new(conninfo).map_or(configured, |conninfo| conninfo.into_raw().cast_const())
+}
+
+/// Returns a connection string that leads to a writer only, at `address` if there is one. In both of libpq's forms, a later
+/// value replaces an earlier one (`conninfo_storeval`, fe-connect.c 15.18).
+fn to_writer(configured: &[u8], address: Option<(&str, u16)>) -> Vec<u8> {
+    let is_plain = |host: &str| {
+        host.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte))
+    };
+    // Former writers would otherwise follow each other in a circle.
+    let mut options = vec![("target_session_attrs", "primary".to_owned())];
+    if let Some((host, port)) = address.filter(|(host, _)| is_plain(host)) {
+        options.extend([
+            ("hostaddr", String::new()),
+            ("host", host.to_owned()),
+            ("port", port.to_string()),
+        ]);
+    }
+    let is_uri = configured.starts_with(b"postgresql://") || configured.starts_with(b"postgres://");
+    let mut conninfo = configured.to_vec();
+    for (name, value) in options {
+        let option = match conninfo.last() {
+            _ if !is_uri => format!(" {name}='{value}'"),
+            Some(b'?' | b'&') => format!("{name}={value}"),
+            _ if conninfo.contains(&b'?') => format!("&{name}={value}"),
+            _ => format!("?{name}={value}"),
+        };
+        conninfo.extend(option.bytes());
+    }
+    conninfo
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(configured: &str, host: &str) -> String {
+        String::from_utf8(to_writer(configured.as_bytes(), Some((host, 5433)))).unwrap()
+    }
+
+    #[test]
+    fn the_writers_address_is_appended_in_the_form_of_the_setting() {
+        assert_eq!(
+            text("host=a user=r", "::1"),
+            "host=a user=r target_session_attrs='primary' hostaddr='' host='::1' port='5433'"
+        );
+        assert_eq!(
+            text("postgres://r@a", "b"),
+            "postgres://r@a?target_session_attrs=primary&hostaddr=&host=b&port=5433"
+        );
+    }
+
+    #[test]
+    fn a_host_that_is_not_a_name_or_an_address_is_ignored() {
+        assert_eq!(
+            text("host=a", "two words"),
+            "host=a target_session_attrs='primary'"
+        );
+    }
+}

@@ -1,0 +1,185 @@
+//! A replica announces itself to the nodes, and takes the volume when its turn has come. Runs on the link worker's main
+//! thread.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::{Announcer, Attachment, ConfigError, Transport, lease_clock};
+use quorum::succession::{Announcement, Candidate, Claim, Decision, ServerReport, ServerState};
+use tokio::sync::watch;
+use types::ComputeId;
+
+use super::lag::Backlog;
+use super::own_report::own_report;
+use super::role;
+use super::upstream::Upstream;
+use crate::pg::standby::{self, Receiver};
+use crate::pg::{server, worker};
+use crate::shared::SharedState;
+use crate::{attach, settings};
+
+/// How long to sleep at most, and how often to measure the replica's progress.
+const TICK: Duration = Duration::from_millis(100);
+/// How long redo may stand before the start of the writer's epoch, for lack of log. A writer has no log from before that,
+/// and `restore_command` may be missing.
+const STRANDED_PATIENCE: Duration = Duration::from_secs(10);
+
+pub struct Candidacy {
+    state: &'static SharedState,
+    /// The epoch under which the volume is read.
+    epochs: watch::Receiver<Arc<Attachment>>,
+    /// The number of segments that keep the read point readable.
+    holds: watch::Receiver<u32>,
+    /// The number of the latest epoch that has a running writer.
+    writer_epoch: watch::Sender<u64>,
+    announcer: Announcer,
+    candidate: Candidate,
+    upstream: Upstream,
+    backlog: Backlog,
+    report: ServerReport,
+    measured_at: Instant,
+    stranded_since: Option<Instant>,
+}
+
+impl Candidacy {
+    /// Must be called on the runtime that will run it.
+    ///
+    /// # Errors
+    /// If a member's address is invalid.
+    pub fn start(
+        state: &'static SharedState,
+        compute: ComputeId,
+        epochs: watch::Receiver<Arc<Attachment>>,
+        holds: watch::Receiver<u32>,
+        transport: Transport,
+    ) -> Result<Candidacy, ConfigError> {
+        let attachment = epochs.borrow().clone();
+        let report = ServerReport {
+            read_point: state.vdl(),
+            ..own_report(compute, ServerState::Starting)
+        };
+        Ok(Candidacy {
+            state,
+            epochs,
+            holds,
+            writer_epoch: watch::Sender::new(attachment.epoch.number),
+            announcer: Announcer::start(&attachment, announcement(&report), transport)?,
+            candidate: Candidate::new(compute),
+            upstream: Upstream::new(attachment.epoch.number),
+            backlog: Backlog::default(),
+            report,
+            measured_at: Instant::now(),
+            stranded_since: None,
+        })
+    }
+
+    /// Returns a receiver that is notified when a writer of a later epoch is running.
+    pub fn writer_epoch(&self) -> watch::Receiver<u64> {
+        self.writer_epoch.subscribe()
+    }
+
+    /// Runs until it is dropped, or the server restarts its processes.
+    ///
+    /// # Errors
+    /// If a member's address is invalid.
+    pub async fn run(mut self) -> Result<Infallible, ConfigError> {
+        loop {
+            self.announcer.follow(&self.epochs.borrow())?;
+            self.announcer.receive(TICK).await;
+            if worker::server_stops() {
+                (self.report.priority, self.report.claim) = (0, None);
+            } else {
+                self.decide();
+                if self.measured_at.elapsed() >= TICK {
+                    self.follow_writer();
+                    self.measure();
+                }
+            }
+            self.announcer.set(announcement(&self.report));
+        }
+    }
+
+    fn decide(&mut self) {
+        let now = lease_clock();
+        if self.state.succession.take_promotion_request() {
+            pgrx::log!("pg_quorum: received a request for promotion");
+            self.candidate.order(now);
+        }
+        let claim = match self.candidate.decide(self.announcer.outlooks(), now) {
+            Decision::Follow => None,
+            // A smart shutdown does not signal workers.
+            _ if server::is_stopping() => None,
+            Decision::Claim(claim) => Some(claim),
+            Decision::Take(Claim::Planned) => {
+                role::take_over(self.state, "a failover to this server was ordered")
+            }
+            Decision::Take(Claim::Unplanned) => {
+                role::take_over(self.state, "the lease of the writer is over")
+            }
+        };
+        if self.report.claim == Some(Claim::Planned) && claim.is_none() {
+            pgrx::warning!(
+                "pg_quorum: this server was ordered to become the writer, but stays a replica; it needs four storage nodes, a token that allows writing, and no other failover in progress"
+            );
+        }
+        self.report.claim = claim;
+    }
+
+    fn follow_writer(&mut self) {
+        let servers = self.announcer.outlooks().servers(lease_clock());
+        self.state.succession.publish_servers(&servers);
+        let Some(writer) = servers.iter().find(|server| !server.is_replica()) else {
+            self.stranded_since = None;
+            return;
+        };
+        self.upstream.look(self.state, writer);
+        if writer.epoch > *self.writer_epoch.borrow() {
+            self.writer_epoch.send_replace(writer.epoch);
+        }
+        let read_point = self.state.vdl();
+        let is_stranded = read_point == self.report.read_point
+            && read_point < self.epochs.borrow().start_lsn()
+            && standby::received_lsn() <= self.epochs.borrow().start_lsn()
+            && !standby::is_paused();
+        self.stranded_since = is_stranded.then(|| self.stranded_since.unwrap_or_else(Instant::now));
+        if self
+            .stranded_since
+            .is_some_and(|since| since.elapsed() >= STRANDED_PATIENCE)
+        {
+            role::attach_again(
+                self.state,
+                &format!("the new writer does not provide the log after {read_point}"),
+            );
+        }
+    }
+
+    fn measure(&mut self) {
+        self.measured_at = Instant::now();
+        let durable = self.announcer.outlooks().vdl(lease_clock());
+        let report = &mut self.report;
+        report.epoch = self.state.epoch();
+        report.read_point = self.state.vdl();
+        report.lag_bytes = durable.bytes_since(report.read_point);
+        let waiting = self.backlog.age(durable, report.read_point, self.measured_at);
+        report.lag = waiting.max(self.state.succession.take_commit_lag());
+        report.holds = *self.holds.borrow();
+        report.priority = match attach::is_takeover_suspended() {
+            true => 0,
+            false => settings::failover_priority(),
+        };
+        report.state = match standby::receiver() {
+            _ if !standby::accepts_queries() => ServerState::Starting,
+            _ if standby::is_paused() => ServerState::Paused,
+            Receiver::Connected { .. } => ServerState::Streaming,
+            Receiver::Absent | Receiver::Connecting { .. } => ServerState::Waiting,
+        };
+    }
+}
+
+fn announcement(report: &ServerReport) -> Announcement {
+    Announcement {
+        report: report.clone(),
+        lease: Duration::ZERO,
+    }
+}

@@ -1,0 +1,95 @@
+//! The writer's side of a planned failover.
+//!
+//! ```text
+//!  refuse new work ─▶ end the sessions ─▶ all their WAL is durable ─▶ give the lease up ─▶ wait for the successor
+//! ```
+//!
+//! Commits in flight complete, and so do those that did not wait (`synchronous_commit = off`). The writer does not ask for
+//! the volume again while the successor's claim lasts, so a slow successor does not lose it to its predecessor.
+
+use std::time::{Duration, Instant};
+
+use quorum::succession::ServerReport;
+use types::Lsn;
+
+use super::lease::LeaseKeeper;
+use super::role;
+use crate::pg::{server, wal};
+use crate::shared::SharedState;
+
+/// How often to check the progress.
+pub const POLL: Duration = Duration::from_millis(2);
+/// How long to wait for sessions to end. Those that are left get no more acknowledgements.
+const SESSIONS_PATIENCE: Duration = Duration::from_millis(500);
+/// How long to wait in all before giving the lease up.
+const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
+/// How often to check whether the successor has the volume.
+const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
+
+/// A handover in progress. It is never taken back.
+pub struct Handover {
+    state: &'static SharedState,
+    successor: ServerReport,
+    began: Instant,
+    /// The processes of the sessions that have been asked to end.
+    sessions: Vec<i32>,
+    /// The end of the sessions' WAL, once they have ended.
+    log_end: Option<Lsn>,
+}
+
+impl Handover {
+    pub fn begin(state: &'static SharedState, successor: ServerReport) -> Handover {
+        pgrx::log!(
+            "pg_quorum: this server hands the volume over to \"{}\"",
+            successor.name
+        );
+        Handover {
+            state,
+            successor,
+            began: Instant::now(),
+            sessions: role::end_sessions(state),
+            log_end: None,
+        }
+    }
+
+    /// Whether it is time to give the lease up. Until then, the caller ships WAL.
+    pub fn is_drained(&mut self) -> bool {
+        if self.began.elapsed() < SESSIONS_PATIENCE && server::is_any_client_left(&self.sessions) {
+            return false;
+        }
+        let log_end = *self.log_end.get_or_insert_with(wal::inserted_end);
+        // The link worker itself must not write WAL.
+        self.state.free_space_worker.latch.wake();
+        self.state.vdl() >= log_end || self.began.elapsed() >= DRAIN_PATIENCE
+    }
+
+    /// Gives the lease up, and leaves the role of the writer.
+    pub fn complete(self, lease: &LeaseKeeper) -> ! {
+        let state = self.state;
+        if self.log_end.is_some_and(|end| end > state.vdl()) {
+            pgrx::warning!(
+                "pg_quorum: the WAL after {} has not become durable in time, and may be lost in the handover",
+                state.vdl()
+            );
+        }
+        lease.give_up();
+        loop {
+            std::thread::sleep(SUCCESSOR_POLL);
+            let servers = state.succession.servers();
+            let is_next_writer =
+                |server: &&ServerReport| !server.is_replica() && server.epoch > state.epoch();
+            if let Some(writer) = servers.iter().find(is_next_writer) {
+                role::step_down(state, &format!("\"{}\" has taken the volume over", writer.name));
+            }
+            let has_claim =
+                |server: &ServerReport| server.compute == self.successor.compute && server.claim.is_some();
+            if !servers.iter().any(has_claim) {
+                // The attach finds out whether the volume is still free.
+                role::attach_again(
+                    state,
+                    &format!("\"{}\" has not become the writer in time", self.successor.name),
+                );
+            }
+        }
+    }
+}

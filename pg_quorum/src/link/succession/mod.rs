@@ -1,0 +1,16 @@
+//! This server's part in failovers. `quorum::succession` has the rules.
+//!
+//! * [`lease`]: a writer renews its lease
+//! * [`handover`]: a writer gives the volume to a replica that has asked for it
+//! * [`candidacy`]: a replica announces itself, and decides when to take the volume
+//! * `upstream`: a replica gets its log from the current writer
+//! * `lag`: a replica measures how far behind it is
+//! * [`role`]: the restart of the server's processes, by which it changes its role
+
+pub mod candidacy;
+pub mod handover;
+mod lag;
+pub mod lease;
+mod own_report;
+pub mod role;
+mod upstream;

@@ -1,0 +1,69 @@
+//! The name and the address under which this server announces itself.
+
+use std::net::IpAddr;
+
+use quorum::succession::{MAX_HOST_BYTES, MAX_NAME_BYTES, ServerReport, ServerState};
+use types::ComputeId;
+
+use crate::pg::{config, server};
+use crate::settings;
+
+/// Returns a report with the facts that stay the same while the server runs. Must be called on the main thread.
+pub fn own_report(compute: ComputeId, state: ServerState) -> ServerReport {
+    let host = settings::advertise_host()
+        .or_else(|| host_of(&config::get("listen_addresses"), &server::host_name()));
+    ServerReport {
+        name: name(),
+        host: host.filter(|host| host.len() <= MAX_HOST_BYTES),
+        port: u16::try_from(server::port()).unwrap_or_default(),
+        ..ServerReport::new(compute, state)
+    }
+}
+
+fn name() -> String {
+    let mut name = config::get("cluster_name");
+    if name.is_empty() {
+        let directory = server::data_directory();
+        name = directory
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+    }
+    name.truncate(name.floor_char_boundary(MAX_NAME_BYTES));
+    name
+}
+
+/// Returns the entry of `listen_addresses` that other machines are most likely to reach.
+fn host_of(listen_addresses: &str, host_name: &str) -> Option<String> {
+    let entries = listen_addresses
+        .split(',')
+        .map(|entry| entry.trim().trim_matches('"'));
+    let is_loopback = |entry: &&str| {
+        *entry == "localhost" || entry.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+    };
+    match entries
+        .filter(|entry| !entry.is_empty())
+        .min_by_key(is_loopback)?
+    {
+        "*" | "0.0.0.0" | "::" => Some(host_name.to_owned()),
+        entry => Some(entry.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_announces_an_address_that_other_machines_reach() {
+        let host = |listen_addresses| host_of(listen_addresses, "db1");
+        assert_eq!(
+            host("localhost, ::1, 10.0.0.1, 10.0.0.2").as_deref(),
+            Some("10.0.0.1")
+        );
+        assert_eq!(host("*").as_deref(), Some("db1"));
+        assert_eq!(host("127.0.0.1").as_deref(), Some("127.0.0.1"));
+        assert_eq!(host(""), None);
+    }
+}

@@ -1,0 +1,54 @@
+//! Keeps a replica's walreceiver connected to the current writer. `hooks::upstream` chooses the address.
+//!
+//! A dead machine closes no connection, and the walreceiver has no timeout for connecting (`libpqrcv_connect`,
+//! libpqwalreceiver.c 15.18). So it is ended from here, and the startup process starts another one.
+
+use std::time::{Duration, Instant};
+
+use quorum::succession::ServerReport;
+
+use crate::pg::standby::{self, Receiver};
+use crate::shared::SharedState;
+
+/// How long the walreceiver may take to connect.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub struct Upstream {
+    /// The number of the latest epoch whose writer is known.
+    epoch: u64,
+    /// The walreceiver's state, and since when it has been seen.
+    receiver: (Receiver, Instant),
+}
+
+impl Upstream {
+    pub fn new(epoch: u64) -> Upstream {
+        Upstream {
+            epoch,
+            receiver: (Receiver::Absent, Instant::now()),
+        }
+    }
+
+    /// Checks the walreceiver. `writer` must have been published in shared memory.
+    pub fn look(&mut self, state: &SharedState, writer: &ServerReport) {
+        let receiver = standby::receiver();
+        if receiver != self.receiver.0 {
+            self.receiver = (receiver, Instant::now());
+        }
+        if writer.epoch > self.epoch {
+            self.epoch = writer.epoch;
+            state.succession.set_connection_attempts(0);
+            standby::end_receiver();
+        }
+        let has_lasted = self.receiver.1.elapsed() >= CONNECT_PATIENCE;
+        match receiver {
+            // The first attempt does not wait for `wal_retrieve_retry_interval`.
+            Receiver::Absent if state.succession.connection_attempts() == 0 => {
+                standby::wake_startup_process()
+            }
+            Receiver::Connecting { .. } if has_lasted => standby::end_receiver(),
+            Receiver::Connected { .. } if has_lasted => state.succession.set_connection_attempts(0),
+            _ => {}
+        }
+    }
+}

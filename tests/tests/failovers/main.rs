@@ -1,0 +1,6 @@
+//! Failovers between a writer and its replicas: by themselves and by order, under load and with faults.
+
+mod faults;
+mod group;
+mod orders;
+mod under_load;

@@ -1,0 +1,111 @@
+//! What operators see and order.
+
+use deployment::{Server, ShutdownMode, Signal, capture, kill};
+use pg_quorum_tests::cluster::Cluster;
+use pg_quorum_tests::{sql, wait_for};
+
+use crate::group::{Group, PATIENCE, is_true, log, start, wait_until};
+
+fn promote(replica: &Server) {
+    let mut pg_ctl = replica.account.command(replica.binaries.postgres("pg_ctl"));
+    capture(pg_ctl.args(["promote", "--wait", "-D"]).arg(&replica.pgdata)).expect("pg_ctl promote");
+}
+
+#[test]
+fn pg_ctl_promote_takes_the_volume_with_commits_that_did_not_wait() {
+    let mut group = Group::start("promote", &[0]);
+    let mut writer = group.cluster.connect();
+    sql::execute(&mut writer, "SET synchronous_commit = off");
+    let mut reader = sql::connect(&group.replicas[0].uri());
+    let walwriter = group.cluster.worker("walwriter");
+    // Nothing but the handover flushes the commit below.
+    wait_until(
+        &group.cluster.server,
+        "wait_event = 'WalWriterMain' FROM pg_stat_activity WHERE backend_type = 'walwriter'",
+    );
+    kill(walwriter, Signal::STOP);
+    sql::execute(&mut writer, "UPDATE t SET a = 1");
+    promote(&group.replicas[0]);
+    kill(walwriter, Signal::CONT);
+    group.wait_for_successor();
+    assert!(writer.batch_execute("SELECT 1").is_err() && reader.batch_execute("SELECT 1").is_err());
+    let mut writer = group.cluster.connect();
+    assert_eq!(sql::value(&mut writer, "SELECT a FROM t"), "1");
+    assert_eq!(
+        sql::value(&mut writer, "SELECT timeline_id FROM pg_control_checkpoint()"),
+        "1"
+    );
+    group.wait_until_all_follow();
+
+    let said = format!("{:#}", group.order("nobody").expect_err("no such server"));
+    assert!(
+        said.contains("no running server is named") && said.contains("primary"),
+        "{said}"
+    );
+    let said = group.order(&group.cluster.server.name()).expect("nothing to do");
+    assert!(said.contains("is the writer"), "{said}");
+    assert_eq!(group.takeovers(), 1);
+}
+
+#[test]
+fn sql_and_the_tool_show_the_replicas() {
+    let group = Group::start("shown-replicas", &[7]);
+    let (writer, replica) = (&group.cluster.server, &group.replicas[0]);
+    let mut reader = sql::connect(&replica.uri());
+    sql::execute(&mut reader, "SELECT pg_wal_replay_pause()");
+    wait_until(replica, "pg_get_wal_replay_pause_state() = 'paused'");
+    let read_point = sql::value(&mut reader, "SELECT pg_last_wal_replay_lsn()");
+    sql::execute(
+        &mut group.cluster.connect(),
+        "INSERT INTO t SELECT generate_series(1, 5000)",
+    );
+    let is_behind = format!(
+        "(name, state, read_point, holds, priority, port) = ('{}', 'paused', '{read_point}', 6, 7, {}) \
+         AND lag_bytes > 100000 AND lag_ms > 1000 FROM quorum.replicas",
+        replica.name(),
+        replica.port
+    );
+    wait_until(writer, &is_behind);
+    wait_until(replica, &is_behind);
+    let listed =
+        capture(group.cluster.quorumctl().args(["--json", "replica", "list"])).expect("replica list");
+    let listed: serde_json::Value = serde_json::from_str(&listed).expect("JSON");
+    assert_eq!(listed[0]["name"], replica.name());
+    assert_eq!(listed[0]["state"], "paused");
+    sql::execute(&mut reader, "SELECT pg_wal_replay_resume()");
+    wait_until(
+        writer,
+        "(state, lag_bytes, lag_ms) = ('streaming', 0, 0) FROM quorum.replicas",
+    );
+    replica.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    wait_until(writer, "count(*) = 0 FROM quorum.replicas");
+}
+
+#[test]
+fn a_writer_keeps_the_volume_over_a_restart_and_loses_it_if_it_stays_away() {
+    let mut group = Group::start("stopped-writer", &[1, 9]);
+    let writer = group.cluster.server.clone();
+    writer.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    start(&writer);
+    group.wait_until_all_follow();
+    assert_eq!(group.takeovers(), 0);
+    let preferred = group.replicas[1].name();
+    writer.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    group.wait_for_successor();
+    assert_eq!(group.cluster.server.name(), preferred);
+    start(&writer);
+    group.wait_until_all_follow();
+}
+
+#[test]
+fn a_writer_that_cannot_follow_stops_after_a_handover() {
+    let mut cluster = Cluster::start("no-conninfo");
+    let replica = cluster.create_replica();
+    start(&replica);
+    let former = cluster.fail_over_to(replica);
+    assert!(is_true(&cluster.server, "NOT pg_is_in_recovery()"));
+    wait_for("the former writer stops", PATIENCE, || {
+        former.postmaster().is_none()
+    });
+    assert!(log(&former).contains("set primary_conninfo"));
+}
