@@ -27,7 +27,8 @@ const STORED_BYTES: usize = 1 + 8 + CHECKPOINT_BYTES + PARAMETERS_BYTES;
 pub struct CheckpointState {
     /// Current counters and horizons. `redo`, `time` and `oldest_active_xid` are those of the last checkpoint.
     pub checkpoint: Checkpoint,
-    /// Start of the last checkpoint record.
+    /// Start of the record of the checkpoint that began last. An ordinary checkpoint takes minutes, and ends after light
+    /// ones that began later. The nodes may no longer have the log from its redo point.
     pub last_checkpoint: Lsn,
     pub parameters: Parameters,
 }
@@ -137,8 +138,14 @@ impl CheckpointState {
                 self.last_checkpoint = record.start;
             }
             xlog::CHECKPOINT_ONLINE => {
-                self.merge_online(&Checkpoint::parse(&mut reader)?);
-                self.last_checkpoint = record.start;
+                let online = Checkpoint::parse(&mut reader)?;
+                self.merge_online(&online);
+                if online.redo >= self.checkpoint.redo {
+                    self.checkpoint.redo = online.redo;
+                    self.checkpoint.time = online.time;
+                    self.checkpoint.oldest_active_xid = online.oldest_active_xid;
+                    self.last_checkpoint = record.start;
+                }
             }
             xlog::NEXTOID => self.checkpoint.next_oid = reader.u32()?,
             xlog::FPW_CHANGE => self.checkpoint.full_page_writes = reader.bool()?,
@@ -152,11 +159,8 @@ impl CheckpointState {
     /// not used, because NEXTOID records provide it.
     fn merge_online(&mut self, online: &Checkpoint) {
         let now = &mut self.checkpoint;
-        now.redo = online.redo;
-        now.time = online.time;
         now.timeline = online.timeline;
         now.previous_timeline = online.previous_timeline;
-        now.oldest_active_xid = online.oldest_active_xid;
         now.next_full_xid = now.next_full_xid.max(online.next_full_xid);
         if xid_precedes(now.oldest_xid, online.oldest_xid) {
             now.oldest_xid = online.oldest_xid;
@@ -399,6 +403,22 @@ mod tests {
         assert_eq!(limits(true, (710, 900), (700, 800)), (710, 900));
         assert_eq!(limits(true, (700, 800), (0, 0)), (700, 800));
         assert_eq!(limits(false, (0, 0), (700, 800)), (0, 0), "they are not tracked");
+    }
+
+    #[test]
+    fn a_standby_starts_at_the_checkpoint_that_began_last() {
+        let mut state = CheckpointState::default();
+        for (redo, expected) in [(800, 800), (160, 800), (880, 880)] {
+            let online = Checkpoint {
+                redo: Lsn(redo),
+                ..Checkpoint::default()
+            };
+            state.last_checkpoint = Lsn::MAX;
+            let record = record(Rmgr::Xlog, xlog::CHECKPOINT_ONLINE, &online.to_bytes());
+            track(&mut state, &record).unwrap();
+            assert_eq!(state.checkpoint.redo, Lsn(expected));
+            assert_eq!(state.last_checkpoint != Lsn::MAX, redo == expected);
+        }
     }
 
     fn next_xid_after_locks(locks: &[(u32, u32, u32)]) -> u64 {
