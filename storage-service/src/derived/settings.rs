@@ -25,7 +25,7 @@ pub struct DerivedSettings {
     /// Number of pages that a thread builds and writes at a time.
     pub pages_per_batch: usize,
     /// While records arrive, a single thread does the background work and rests this many times as long as it works,
-    /// unless memory is short.
+    /// unless memory is short or the work is overdue.
     pub rest_factor: u32,
     /// Maximum bytes of page images to keep for readers at old positions. Above this, these readers get an error saying
     /// that their position is too old.
@@ -45,6 +45,11 @@ impl DerivedSettings {
     /// meantime.
     pub fn round_index_bytes(&self) -> usize {
         self.index_bytes / 2
+    }
+
+    /// Returns how much log may wait to become pages before rounds neither rest nor stop at the positions of replicas.
+    pub fn overdue_wal_bytes(&self) -> u64 {
+        self.round_wal_bytes.saturating_mul(2)
     }
 
     /// Returns the memory usage up to which rounds stop at the positions of replicas. Above it, a round still has time to

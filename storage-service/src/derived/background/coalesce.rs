@@ -104,7 +104,9 @@ impl Activity {
         };
         let is_short = bytes > engine.settings.ample_index_bytes();
         let is_wanted = engine.store_demand.through() > applied;
-        !is_short && !is_wanted
+        // Large records need little memory in the index, so memory alone does not limit the log on the disk.
+        let is_overdue = engine.persistable().bytes_since(applied) >= engine.settings.overdue_wal_bytes();
+        !is_short && !is_wanted && !is_overdue
     }
 }
 
@@ -115,7 +117,7 @@ fn due_target(engine: &Engine, quiet_for: Duration) -> Option<Mark> {
     let mut limit = engine.persistable();
     let must_go_on = wanted_through > state.applied
         || state.bytes() > engine.settings.replica_index_bytes()
-        || limit.bytes_since(state.applied) >= 2 * engine.settings.round_wal_bytes;
+        || limit.bytes_since(state.applied) >= engine.settings.overdue_wal_bytes();
     let applied = state.applied;
     if !must_go_on && let Some(position) = state.replicas.lowest(applied, Instant::now()) {
         limit = limit.min(position);
