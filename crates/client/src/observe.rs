@@ -7,7 +7,7 @@ use futures::stream::FuturesUnordered;
 use proto::v1;
 use quorum::QuorumSet;
 use tonic::Streaming;
-use types::{ComputeId, Lsn, Owner, SegmentMember};
+use types::{ComputeId, Lsn, Owner, SegmentMember, VolumeId};
 
 use crate::channel::NodeClient;
 use crate::error::within;
@@ -21,6 +21,8 @@ pub enum ObserveError {
     Config(#[from] ConfigError),
     #[error("the nodes keep no volume")]
     NoVolume,
+    #[error("the nodes keep another volume: {0}")]
+    OtherVolume(VolumeId),
     #[error("the nodes keep several volumes; name one")]
     SeveralVolumes,
     /// What each node reported.
@@ -61,8 +63,12 @@ pub async fn observe_volume(config: &ClientConfig) -> Result<Attachment, Observe
             .filter(|(_, status)| can_be_held(status, &members))
             .max_by_key(|(_, status)| (status.started, status.vdl)),
     ) else {
-        let is_empty = reports.iter().all(|report| report.outcome.is_ok());
-        return Err(if is_empty { ObserveError::NoVolume } else { few() });
+        if reports.iter().any(|report| report.outcome.is_err()) {
+            return Err(few());
+        }
+        let mut kept = reports.iter().filter_map(|report| report.status()?.volume);
+        let other = kept.find(|volume| !volumes.contains(volume));
+        return Err(other.map_or(ObserveError::NoVolume, ObserveError::OtherVolume));
     };
     let (Some(mut membership), Some(facts), Some(base)) =
         (latest.membership.clone(), latest.facts, latest.base)
