@@ -15,6 +15,7 @@
 //!   library (`pgdata::place_tripwire`).
 
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -28,6 +29,7 @@ use pgrx::pg_sys;
 use types::Lsn;
 
 use super::full_disk::{self, errno, set_errno};
+use super::wal_sender::WalMessage;
 use super::{backpressure, databases, sparse_copy, wal_files, xact};
 use crate::link::log_limits;
 use crate::pg::elf::{ElfError, MainProgram};
@@ -310,6 +312,9 @@ unsafe extern "C-unwind" fn pread(fd: c_int, buffer: *mut c_void, bytes: size_t,
         return unsafe { (originals().pread)(fd, buffer, bytes, offset) };
     };
     let start = segment_start + offset.cast_unsigned();
+    if let Some(message) = WalMessage::beginning_at(start) {
+        send_ahead(message, fd, segment_start..start + bytes as u64);
+    }
     let Some(vdl) = wait_until_durable(start + bytes as u64) else {
         set_errno(libc::EIO);
         return -1;
@@ -323,6 +328,23 @@ unsafe extern "C-unwind" fn pread(fd: c_int, buffer: *mut c_void, bytes: size_t,
         unsafe { std::ptr::write_bytes(buffer.cast::<u8>().add(durable), 0, filled - durable) };
     }
     read
+}
+
+/// Sends the parts of a message as they become durable, except for the last one. `file` is the WAL in the file `fd`, from
+/// its first byte to the end of what the walsender reads. The walsender's own read reports any failure.
+fn send_ahead(mut message: WalMessage, fd: c_int, file: Range<Lsn>) {
+    while let Some(vdl) = wait_until_durable(message.unsent() + 1)
+        && (message.unsent() + 1..file.end).contains(&vdl)
+    {
+        let mut wal = vec![0_u8; vdl.bytes_since(message.unsent()) as usize];
+        let offset = message.unsent().bytes_since(file.start).cast_signed();
+        // SAFETY: the buffer has this many bytes.
+        let read = unsafe { (originals().pread)(fd, wal.as_mut_ptr().cast(), wal.len(), offset) };
+        if read != wal.len().cast_signed() {
+            return;
+        }
+        message.send_ahead(&wal);
+    }
 }
 
 /// Whether this process reads WAL in order to pass it on, as walsenders do, and logical decoding in ordinary sessions.
@@ -341,6 +363,10 @@ fn wait_until_durable(end: Lsn) -> Option<Lsn> {
     // SAFETY: this function must not be called in recovery, which the caller has checked.
     let flushed = Lsn(unsafe { pg_sys::GetFlushRecPtr(std::ptr::null_mut()) });
     let needed = end.min(flushed);
+    // The WAL writer flushes whole pages (`XLogBackgroundFlush`, xlog.c 15.18), and so usually stops inside a record.
+    if shared.vdl() < needed && flushed.0.is_multiple_of(u64::from(pg_sys::XLOG_BLCKSZ)) {
+        wal::flush_inserted();
+    }
     loop {
         match shared.wait_for_vdl(needed, Some(FLUSH_AFTER), &|| {
             interrupts::may_leave() || shared.give_up_commits() || shared.fenced()

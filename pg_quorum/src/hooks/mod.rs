@@ -18,6 +18,7 @@ mod sparse_copy;
 mod statements;
 mod utility;
 mod wal_files;
+mod wal_sender;
 mod workers;
 mod xact;
 
