@@ -87,6 +87,8 @@ CREATE VIEW stat AS
          max(c.value) FILTER (WHERE c.name = 'records_replayed') AS records_replayed,
          max(c.value) FILTER (WHERE c.name = 'records_replayed_in_part') AS records_replayed_in_part,
          max(c.value) FILTER (WHERE c.name = 'records_passed_over') AS records_passed_over,
+         max(c.value) FILTER (WHERE c.name = 'pages_fetched_by_redo') AS pages_fetched_by_redo,
+         max(c.value) FILTER (WHERE c.name = 'reads_raced') AS reads_raced,
          (SELECT l.buckets FROM latencies() l WHERE l.name = 'commit_wait') AS commit_wait_histogram,
          (SELECT l.buckets FROM latencies() l WHERE l.name = 'quorum') AS quorum_histogram,
          (SELECT l.buckets FROM latencies() l WHERE l.name = 'page_wait') AS page_wait_histogram

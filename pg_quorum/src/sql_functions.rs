@@ -141,6 +141,8 @@ fn counters() -> TableIterator<'static, (name!(name, &'static str), name!(value,
         ("records_replayed", &counters.records_replayed),
         ("records_replayed_in_part", &counters.records_replayed_in_part),
         ("records_passed_over", &counters.records_passed_over),
+        ("pages_fetched_by_redo", &counters.pages_fetched_by_redo),
+        ("reads_raced", &counters.reads_raced),
     ];
     let hits = [("cache_hits", counters.cache_hits.total().cast_signed())];
     let rows = rows.into_iter().map(|(name, counter)| (name, count(counter)));

@@ -92,6 +92,9 @@ unsafe extern "C-unwind" fn begin(reader: *mut XLogReaderState) -> bool {
         // SAFETY: guaranteed by the caller.
         unsafe { redo::skip_consistency_check(reader) };
     }
+    if record.rmgr == Rmgr::Xlog && u32::from(record.kind()) == pg_sys::XLOG_CHECKPOINT_SHUTDOWN {
+        shared.replay.note_shutdown_checkpoint(record.end);
+    }
     let is_done = match record.rmgr {
         Rmgr::Tablespace | Rmgr::Database => begin_directory(shared, &record),
         _ => begin_pages(shared, &record),
@@ -216,6 +219,32 @@ unsafe extern "C-unwind" fn finish(reader: *mut XLogReaderState) {
     // SAFETY: guaranteed by the caller.
     let (end, rmgr) = unsafe { (Lsn((*reader).EndRecPtr), (*(*reader).record).header.xl_rmid) };
     let changes_relations = [Rmgr::Storage as u8, Rmgr::Database as u8].contains(&rmgr);
+    if end <= shared.read_floor()
+        // SAFETY: guaranteed by the caller.
+        && let Some(record) = unsafe { redo::record(reader) }
+    {
+        finish_before_attach(shared, &record);
+    }
     shared.replay.finish(end, changes_relations);
     shared.publish_vdl(end);
+}
+
+/// Corrects what PostgreSQL's redo gets wrong because the directory and the pages are newer than the record.
+fn finish_before_attach(shared: &SharedState, record: &Record<'_>) {
+    if record.rmgr == Rmgr::Storage {
+        // A truncation has cleared bits in the visibility map that later records have set again.
+        let effects = wal::effects(record, &RedoContext::default());
+        let effects = effects.unwrap_or_else(|error| cannot_replay(&error));
+        for (fork, _) in effects.pages.iter().filter_map(on_replica) {
+            redo::drop_buffers(fork);
+        }
+    }
+    if record.end == shared.read_floor() {
+        redo::show_all_commits();
+        if redo::is_snapshot_incomplete() {
+            pgrx::log!(
+                "pg_quorum: this replica opens after the end of the writer's transactions that have more than 64 subtransactions"
+            );
+        }
+    }
 }

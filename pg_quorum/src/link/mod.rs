@@ -2,6 +2,7 @@
 
 mod backends_rounds;
 mod backpressure;
+mod epoch_check;
 mod local_wal;
 pub mod log_limits;
 mod lost_writes;

@@ -10,6 +10,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use types::{BLOCK_SIZE, Lsn, RelFork};
 
+use super::epoch_check::EpochCheck;
 use super::read_point::ReadPoints;
 use crate::pg::eventfd::{self, EventFd};
 use crate::shared::{self, Asked, SharedState, SlotRequest};
@@ -45,12 +46,19 @@ pub fn serve(
     runtime.block_on(async move {
         let wakeup = eventfd::register(wakeup)?;
         let mut membership = attachment.borrow().membership.clone();
+        let epoch = Arc::new(EpochCheck::new(attachment.clone(), transport.clone()));
         let reader = Arc::new(PageReader::following(attachment, transport)?);
         let begin_requests = || {
             let requests = state.page_slots.take_requests();
             let has_begun = !requests.is_empty();
             for request in requests {
-                tokio::spawn(answer(state, reader.clone(), read_points.clone(), request));
+                tokio::spawn(answer(
+                    state,
+                    reader.clone(),
+                    epoch.clone(),
+                    read_points.clone(),
+                    request,
+                ));
             }
             has_begun
         };
@@ -103,6 +111,7 @@ async fn wait(wakeup: &AsyncFd<&'static EventFd>) -> anyhow::Result<()> {
 async fn answer(
     state: &'static SharedState,
     reader: Arc<PageReader>,
+    epoch: Arc<EpochCheck>,
     read_points: Arc<ReadPoints>,
     request: SlotRequest,
 ) {
@@ -114,7 +123,7 @@ async fn answer(
     } = request;
     let answered = match wanted {
         Asked::Pages(blocks) if state.is_replica() => {
-            let pages = read_on_replica(state, &reader, fork, &blocks, not_modified_since).await;
+            let pages = read_on_replica(state, &reader, &epoch, fork, &blocks, not_modified_since).await;
             pages.map(|pages| state.page_slots.complete(slot, pages.iter().map(bytes)))
         }
         Asked::Pages(blocks) => {
@@ -137,6 +146,7 @@ async fn answer(
 async fn read_on_replica(
     state: &SharedState,
     reader: &PageReader,
+    epoch: &EpochCheck,
     fork: RelFork,
     blocks: &[u32],
     not_modified_since: Lsn,
@@ -150,7 +160,12 @@ async fn read_on_replica(
             not_modified_since,
             patience: REPLICA_PATIENCE,
         };
-        match reader.get_pages(request).await {
+        // The checkpoint is read after the position, because redo publishes it before the position.
+        let pages = match epoch.confirm(state.replay.last_shutdown_checkpoint()).await {
+            Ok(()) => reader.get_pages(request).await,
+            Err(error) => Err(error),
+        };
+        match pages {
             Ok(pages) => return Ok(pages.pages),
             Err(PageError::NoAnswer(_) | PageError::Fenced(_)) if Instant::now() < deadline => {
                 tokio::time::sleep(REPLICA_PAUSE).await;

@@ -162,6 +162,43 @@ pub fn extend_to(fork: RelFork, block: u32) {
     }
 }
 
+/// Removes a fork's pages from shared buffers. Must be called before the server accepts sessions.
+pub fn drop_buffers(fork: RelFork) {
+    let (mut number, mut first_block) = (fork.fork as pg_sys::ForkNumber::Type, 0);
+    // SAFETY: on the main thread of the startup process, which has no pins between two records.
+    unsafe { pg_sys::DropRelFileNodeBuffers(open(fork.rel), &raw mut number, 1, &raw mut first_block) }
+}
+
+/// Makes snapshots include every transaction that has committed. Must be called before the server accepts sessions.
+///
+/// A commit that was waiting for the quorum during the checkpoint has its record before the redo point, but is not among
+/// the checkpoint's completed transactions. `ProcArrayApplyRecoveryInfo` (procarray.c 15.18) leaves the upper limit of
+/// snapshots below it, so it would stay invisible until a later transaction ends.
+pub fn show_all_commits() {
+    // SAFETY: only the startup process changes these counters, and no process takes a snapshot yet. The commit log has a
+    // page for each transaction that the log has mentioned.
+    unsafe {
+        let counters = pg_sys::ShmemVariableCache;
+        if pg_sys::standbyState < pg_sys::HotStandbyState::STANDBY_SNAPSHOT_PENDING {
+            return;
+        }
+        let has_committed = |full: &u64| {
+            let xid = pg_sys::TransactionId::from_inner(*full as u32);
+            pg_sys::TransactionIdIsNormal(xid) && pg_sys::TransactionIdDidCommit(xid)
+        };
+        let mut later = (*counters).latestCompletedXid.value + 1..(*counters).nextXid.value;
+        if let Some(latest) = later.rfind(has_committed) {
+            (*counters).latestCompletedXid.value = latest;
+        }
+    }
+}
+
+/// Whether the server cannot accept sessions yet, because the log has listed only some of the running subtransactions.
+pub fn is_snapshot_incomplete() -> bool {
+    // SAFETY: a plain variable of the startup process.
+    unsafe { pg_sys::standbyState == pg_sys::HotStandbyState::STANDBY_SNAPSHOT_PENDING }
+}
+
 /// Cancels the queries whose snapshots are too old for a record, see [`wal::conflict_horizon`].
 pub fn resolve_conflict(horizon: u32, rel: RelFileNode) {
     // SAFETY: on the main thread of the startup process, as redo calls it. `InHotStandby` (xlogutils.h 15.18).

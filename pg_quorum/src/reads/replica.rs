@@ -126,6 +126,11 @@ fn fetch(shared: &SharedState, fork: RelFork, blocks: Range<u32>) -> Result<(), 
     shared::add(&counters.cache_misses, 1);
     shared::add(&counters.page_requests, 1);
     shared::add(&counters.pages_fetched, list.len() as u64);
+    if server::is_startup_process() {
+        shared::add(&counters.pages_fetched_by_redo, list.len() as u64);
+    } else if shared.replay.is_being_replayed(PageId::new(fork, blocks.start)) {
+        shared::add(&counters.reads_raced, 1);
+    }
     counters.page_wait.record(started.elapsed());
     FETCHED.set(Some(Fetched { fork, blocks, as_of }));
     Ok(())

@@ -115,6 +115,10 @@ pub struct Counters {
     pub records_replayed: AtomicU64,
     pub records_replayed_in_part: AtomicU64,
     pub records_passed_over: AtomicU64,
+    /// On a replica: pages that redo itself has fetched, and reads of sessions whose page arrived while a record for it was
+    /// being replayed.
+    pub pages_fetched_by_redo: AtomicU64,
+    pub reads_raced: AtomicU64,
     /// From the request to the pages, as the backend sees it.
     pub page_wait: Histogram,
     /// From the end of the local write to the quorum's acknowledgement, as the backend sees it.

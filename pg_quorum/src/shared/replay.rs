@@ -84,6 +84,8 @@ pub struct Replay {
     changed: [AtomicU64; CHANGES],
     /// The end of the last record that changed whole relations.
     relations_changed: AtomicU64,
+    /// The end of the last shutdown checkpoint. It may be the first record of another writer.
+    shutdown_checkpoint: AtomicU64,
 }
 
 impl Replay {
@@ -125,6 +127,23 @@ impl Replay {
                 break;
             }
         }
+    }
+
+    /// Called before a shutdown checkpoint is replayed.
+    pub fn note_shutdown_checkpoint(&self, end: Lsn) {
+        self.shutdown_checkpoint.store(end.0, Ordering::SeqCst);
+    }
+
+    /// Returns the end of the last shutdown checkpoint that redo has reached.
+    pub fn last_shutdown_checkpoint(&self) -> Lsn {
+        Lsn(self.shutdown_checkpoint.load(Ordering::SeqCst))
+    }
+
+    /// Whether the record that is being replayed as a whole changes this page. Only for statistics.
+    pub fn is_being_replayed(&self, page: PageId) -> bool {
+        let change = page.changed_by(self.under_way.load(Ordering::Relaxed));
+        let mut places = self.pages.iter();
+        places.any(|place| place.load(Ordering::Relaxed) & !1 == change)
     }
 
     fn note_change(&self, page: PageId, end: Lsn) {
@@ -205,6 +224,7 @@ mod tests {
             pages: [const { AtomicU64::new(0) }; MOST_PAGES],
             changed: [const { AtomicU64::new(0) }; CHANGES],
             relations_changed: AtomicU64::new(0),
+            shutdown_checkpoint: AtomicU64::new(0),
         })
     }
 
