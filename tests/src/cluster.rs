@@ -228,6 +228,21 @@ impl Cluster {
         self.create_directory("replica", free_ports(1), &["--primary", &primary])
     }
 
+    /// Makes a running replica the writer and the cluster's server. Returns the former writer, which the caller must have
+    /// stopped or killed.
+    ///
+    /// # Panics
+    /// If the replica does not become the writer.
+    pub fn fail_over_to(&mut self, replica: Server) -> Server {
+        let mut failover = self.quorumctl();
+        failover.args(["failover", "-D"]).arg(&replica.pgdata);
+        deployment::capture(&mut failover).expect("quorumctl failover");
+        replica.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+        let former = std::mem::replace(&mut self.server, replica);
+        self.start_server();
+        former
+    }
+
     /// Runs `quorumctl KIND create` with these flags.
     fn create_directory(&mut self, kind: &str, port: u16, flags: &[&str]) -> Server {
         self.computes += 1;

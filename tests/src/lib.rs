@@ -16,6 +16,7 @@ pub mod ledger;
 pub mod lone_node;
 pub mod ports;
 pub mod postgres_tests;
+pub mod replica;
 pub mod scratch;
 pub mod sql;
 pub mod status;

@@ -1,13 +1,11 @@
 //! Read replicas: stock hot standbys whose pages come from the volume that their writer writes to.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::Scope;
 use std::time::{Duration, Instant};
 
 use deployment::{Server, Settings, ShutdownMode, Signal};
 use pg_quorum_tests::cluster::{Cluster, Plan};
-use pg_quorum_tests::{is_full, sql, wait_for};
-use postgres::error::SqlState;
+use pg_quorum_tests::replica::{catch_up, content, counter};
+use pg_quorum_tests::{sql, wait_for};
 use postgres::{Client, NoTls};
 
 /// Every kind of index on a table whose balances always add up to zero.
@@ -37,44 +35,6 @@ fn with_replica(name: &str, settings: Settings) -> (Cluster, Server) {
     let replica = cluster.create_replica();
     replica.start().unwrap_or_else(|error| panic!("{error:#}"));
     (cluster, replica)
-}
-
-/// Waits until the replica shows everything that the writer has committed.
-fn catch_up(writer: &mut Client, replica: &mut Client) {
-    let end = sql::value(writer, "SELECT pg_current_wal_insert_lsn()");
-    let wait = format!("SELECT quorum.wait_for_lsn('{end}', '30 s')");
-    loop {
-        match replica.query_one(&wait, &[]) {
-            Ok(row) => return assert!(row.get::<_, bool>(0), "the replica is not at {end}"),
-            // The statement has a snapshot, as every statement.
-            Err(error) => assert_is_conflict(&error),
-        }
-    }
-}
-
-/// Checks that a statement was canceled because it was in the way of redo.
-fn assert_is_conflict(error: &postgres::Error) {
-    let message = sql::message(error);
-    assert!(message.contains("conflict with recovery"), "{message}");
-}
-
-/// Returns checksums of all tables of the schema `public`.
-fn content(client: &mut Client) -> Vec<String> {
-    let tables = client
-        .query("SELECT relname::text FROM pg_class WHERE relkind = 'r' AND relpersistence = 'p' AND relnamespace = 'public'::regnamespace ORDER BY 1", &[])
-        .expect("list tables");
-    let tables = tables.iter().map(|row| row.get::<_, String>(0));
-    tables
-        .map(|table| {
-            let sum = format!("SELECT md5(string_agg(md5(t::text), '' ORDER BY t::text)) FROM {table} t");
-            format!("{table}: {}", sql::value(client, &sum))
-        })
-        .collect()
-}
-
-fn counter(client: &mut Client, name: &str) -> u64 {
-    let query = format!("SELECT value FROM quorum.counters() WHERE name = '{name}'");
-    sql::value(client, &query).parse().expect("a number")
 }
 
 #[test]
@@ -177,192 +137,6 @@ fn a_replica_shows_what_its_writer_has_committed() {
     let mut writer = cluster.connect();
     assert_eq!(content(&mut writer), expected);
     sql::execute(&mut writer, "INSERT INTO t VALUES (5, 'promoted')");
-}
-
-/// Queries that must give the same answer in one snapshot, whatever plan they have.
-const PAIRS: [(&str, &str); 6] = [
-    ("branch = 7", "branch + 0 = 7"),
-    ("tags @> ARRAY[3, 5]", "3 = ANY (tags) AND 5 = ANY (tags)"),
-    (
-        "place <@ box '(10,10),(40,40)'",
-        "place[0] BETWEEN 10 AND 40 AND place[1] BETWEEN 10 AND 40",
-    ),
-    ("id BETWEEN 1000 AND 1500", "id + 0 BETWEEN 1000 AND 1500"),
-    ("note = md5('77')", "note || '' = md5('77')"),
-    ("id > 0", "id + 0 > 0"),
-];
-
-/// How many snapshots a busy replica must at least have answered, and how much longer than planned that may take.
-const LEAST_CHECKS: u64 = 20;
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// The replica has few buffers, so pages come and go while redo changes them. `wal_consistency_checking` adds an image of
-/// each changed page to the log, and the replica compares it with its own page after every record.
-#[test]
-fn a_busy_replica_agrees_with_its_writer() {
-    let settings = Settings::default()
-        .with("wal_consistency_checking", "all")
-        .with("autovacuum_naptime", "1")
-        .with("max_standby_streaming_delay", "1s")
-        .with("shared_buffers", "2MB");
-    let (cluster, replica) = with_replica("busy-replica", settings);
-    sql::execute(&mut cluster.connect(), "CREATE EXTENSION pg_quorum");
-    let is_over = AtomicBool::new(false);
-    let checks = AtomicU64::new(0);
-    std::thread::scope(|scope| {
-        for seed in 0..2 {
-            transfer(scope, &cluster.server, seed, &is_over);
-        }
-        maintain(scope, &cluster.server, &is_over);
-        for seed in 0..2 {
-            check_snapshots(scope, &replica, seed, &is_over, &checks);
-        }
-        let began = Instant::now();
-        let least = Duration::from_secs(if is_full() { 1800 } else { 20 });
-        // On a slow machine, the checks need more time.
-        while began.elapsed() < least
-            || checks.load(Ordering::Relaxed) <= LEAST_CHECKS && began.elapsed() < least + PATIENCE
-        {
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        is_over.store(true, Ordering::Relaxed);
-    });
-    let mut writer = cluster.connect();
-    let end = sql::value(&mut writer, "SELECT pg_current_wal_insert_lsn()");
-    let is_there = format!("SELECT pg_last_wal_replay_lsn() >= '{end}'");
-    wait_for("the replica has caught up", Duration::from_secs(300), || {
-        let row =
-            Client::connect(&replica.uri(), NoTls).and_then(|mut client| client.query_one(&is_there, &[]));
-        row.is_ok_and(|row| row.get(0))
-    });
-    // Over a long time, the replica may fall so far behind that it loses its position. It has no other reason to crash.
-    let log = std::fs::read_to_string(&replica.log).expect("read the replica's log");
-    let count = |text| log.matches(text).count();
-    let attaches = count("it attaches again at the end of the volume");
-    assert_eq!(count("was terminated by signal"), attaches, "{log}");
-    let mut reader = sql::connect(&replica.uri());
-    assert_eq!(content(&mut reader), content(&mut writer));
-    assert!(
-        checks.load(Ordering::Relaxed) > LEAST_CHECKS,
-        "only {checks:?} snapshots were checked"
-    );
-    let counts = [
-        "records_passed_over",
-        "records_replayed_in_part",
-        "records_replayed",
-    ];
-    let counts = counts.map(|name| counter(&mut reader, name));
-    println!("{checks:?} snapshots; records passed over, replayed in part, replayed: {counts:?}");
-    // The counters begin again with each attach.
-    assert!(attaches > 0 || counts.iter().all(|count| *count > 1000));
-    drop((writer, reader));
-    cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
-}
-
-/// Moves money between accounts, and accounts between pages.
-fn transfer<'scope>(
-    scope: &'scope Scope<'scope, '_>,
-    server: &Server,
-    seed: u32,
-    is_over: &'scope AtomicBool,
-) {
-    let mut client = sql::connect(&server.uri());
-    scope.spawn(move || {
-        sql::value(&mut client, &format!("SELECT setseed({seed} / 10.0)"));
-        while !is_over.load(Ordering::Relaxed) {
-            let statements = "DO $$ DECLARE a int := 1 + random() * 19998; b int := 1 + random() * 19998; m int := random() * 100; \
-                BEGIN \
-                    UPDATE accounts SET balance = balance - m, branch = random() * 100, note = md5(random()::text) WHERE id = least(a, b); \
-                    UPDATE accounts SET balance = balance + m, place = point(random() * 200, random() * 100), \
-                        tags = ARRAY[(random() * 50)::int, 3, 5] WHERE id = greatest(a, b); \
-                    IF a = b THEN NULL; ELSIF m < 5 THEN \
-                        WITH gone AS (DELETE FROM accounts WHERE id = a RETURNING *) INSERT INTO accounts SELECT * FROM gone; \
-                    END IF; \
-                END $$";
-            // Two clients may wait for each other's rows.
-            if let Err(error) = client.batch_execute(statements) {
-                assert_eq!(error.code(), Some(&SqlState::T_R_DEADLOCK_DETECTED), "{error}");
-            }
-        }
-    });
-}
-
-fn maintain<'scope>(scope: &'scope Scope<'scope, '_>, server: &Server, is_over: &'scope AtomicBool) {
-    let mut client = sql::connect(&server.uri());
-    scope.spawn(move || {
-        let steps = [
-            "VACUUM accounts",
-            "CREATE TABLE scratch AS SELECT g, repeat('y', 200) AS b FROM generate_series(1, 20000) g",
-            "DELETE FROM scratch WHERE g > 10",
-            "VACUUM scratch",
-            "DROP TABLE scratch",
-            "REINDEX INDEX CONCURRENTLY by_branch",
-            "CHECKPOINT",
-        ];
-        for step in steps.iter().cycle() {
-            if is_over.load(Ordering::Relaxed) {
-                return sql::execute(&mut client, "DROP TABLE IF EXISTS scratch");
-            }
-            sql::execute(&mut client, step);
-        }
-    });
-}
-
-/// Compares the answers of different plans in one snapshot. A query may be canceled because of a conflict with recovery.
-fn check_snapshots<'scope>(
-    scope: &'scope Scope<'scope, '_>,
-    server: &Server,
-    seed: usize,
-    is_over: &'scope AtomicBool,
-    checks: &'scope AtomicU64,
-) {
-    let uri = server.uri();
-    scope.spawn(move || {
-        let mut client = sql::connect(&uri);
-        for (by_index, by_scan) in PAIRS.iter().cycle().skip(seed * 3) {
-            if is_over.load(Ordering::Relaxed) {
-                return;
-            }
-            match compare(&mut client, by_index, by_scan) {
-                Ok(()) => {
-                    checks.fetch_add(1, Ordering::Relaxed);
-                }
-                Err(error) => {
-                    if !client.is_closed() {
-                        assert_is_conflict(&error);
-                    }
-                    while client.is_closed() && !is_over.load(Ordering::Relaxed) {
-                        std::thread::sleep(Duration::from_millis(100));
-                        client = Client::connect(&uri, NoTls).unwrap_or(client);
-                    }
-                }
-            }
-        }
-    });
-}
-
-fn compare(client: &mut Client, by_index: &str, by_scan: &str) -> Result<(), postgres::Error> {
-    let mut snapshot = client
-        .build_transaction()
-        .isolation_level(postgres::IsolationLevel::RepeatableRead)
-        .read_only(true)
-        .start()?;
-    let sum: i64 = snapshot
-        .query_one("SELECT sum(balance) FROM accounts", &[])?
-        .get(0);
-    assert_eq!(sum, 0, "a transaction is visible in part");
-    let mut count = |condition: &str, may_scan: bool| -> Result<i64, postgres::Error> {
-        // A scan of an index in place of the table would fetch a page for each row.
-        snapshot.batch_execute(&format!(
-            "SET LOCAL enable_seqscan = {may_scan}; SET LOCAL enable_indexonlyscan = {}",
-            !may_scan
-        ))?;
-        let query = format!("SELECT count(*) FROM accounts WHERE {condition}");
-        Ok(snapshot.query_one(&query, &[])?.get(0))
-    };
-    let (indexed, scanned) = (count(by_index, false)?, count(by_scan, true)?);
-    assert_eq!(indexed, scanned, "{by_index}");
-    snapshot.commit()
 }
 
 /// The replica has cached the visibility map of a table, but not the table.

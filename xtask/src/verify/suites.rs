@@ -38,7 +38,7 @@ const ON_REQUEST: [&str; 1] = ["extensions"];
 /// Where the ports of a suite begin that runs beside the others, above theirs.
 const PATIENT_PORT_BASE: &str = "18000";
 /// System suites that run PostgreSQL's own regression tests.
-const NEED_POSTGRES_SOURCE: [&str; 2] = ["redo", "regress"];
+const NEED_POSTGRES_SOURCE: [&str; 3] = ["recovery", "redo", "regress"];
 
 /// Returns all suites in the order in which they run, the quick ones first.
 pub fn all() -> Result<Vec<Suite>> {
