@@ -20,6 +20,7 @@ mod statements;
 mod upstream;
 mod utility;
 mod wal_files;
+mod wal_sender;
 mod workers;
 mod xact;
 
