@@ -86,6 +86,10 @@ impl NodeClient {
         v1::pages_client::PagesClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
     }
 
+    pub fn slots(&self) -> v1::slots_client::SlotsClient<Calls> {
+        v1::slots_client::SlotsClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
+    }
+
     pub fn state(&self) -> v1::state_client::StateClient<Calls> {
         v1::state_client::StateClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
     }

@@ -5,6 +5,7 @@
 //! * [`take_volume`]: takes a volume under a new epoch and returns an [`Attachment`]
 //! * [`renew_volume`]: gets a later epoch for the writer that holds the volume
 //! * [`Appender`]: appends the log under that epoch
+//! * [`update_slots`]: changes the volume's replication slots under that epoch
 //! * [`PageReader`], [`compute_image`], [`read_wal`], [`control_file`]: read what storage derives from the log
 //! * [`observe_volume`], [`HeldReadPoint`], [`PositionKeeper`]: read without taking the volume
 //!
@@ -23,6 +24,7 @@ mod keep_readable;
 mod observe;
 mod pages;
 mod probe;
+mod slots;
 mod state;
 mod status;
 mod take;
@@ -40,6 +42,7 @@ pub use observe::{HeldReadPoint, ObserveError, observe_volume};
 pub use pages::{PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, UnchangedRequest};
 pub use probe::{NodeReport, probe};
 pub use quorum::writer::{Attachment, Fenced};
+pub use slots::{DurableSlots, SlotsError, update_slots};
 pub use state::{
     ImageEvent, ImageReader, StateError, WalChunk, WalReader, compute_image, control_file, read_wal,
     redo_point,

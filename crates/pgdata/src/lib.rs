@@ -23,6 +23,7 @@ mod file_systems;
 mod layout;
 mod parallel;
 mod read;
+mod slots;
 mod write;
 
 pub use compute::{
@@ -42,6 +43,7 @@ pub use layout::{
     parse_number, parse_relation_file_name,
 };
 pub use read::{RelationName, StoppedCluster, for_each_fork, measure, stopped_cluster, walk};
+pub use slots::{SLOTS_DIRECTORY, is_slot_name, read_slot, read_slots, rebuild_mappings, write_slots};
 pub use write::{
     Builder, Built, Files, Keep, OldFiles, Opening, TablespacePlace, available_bytes, clear, empty_wal,
     make_directories, make_private_tablespace, make_readable, read_directory, remove_set_aside, remove_tree,

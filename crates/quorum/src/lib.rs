@@ -4,6 +4,7 @@
 //! * [`segment`]: what a segment may promise, start and append, and what it must persist before it answers
 //! * [`catch_up`]: which part of a peer's log a segment may take over
 //! * [`writer`]: how a writer takes a volume: promises, the choice of the log, starts
+//! * [`slots`]: which version of the volume's replication slots counts
 //! * [`watermark`]: what is durable: SCL, PGCL, VCL, VDL
 //!
 //! Time comes in as [`Monotonic`]; randomness (a writer's UUID) and addresses come from the caller.
@@ -13,6 +14,7 @@ mod clock;
 pub mod quorum_set;
 mod refusal;
 pub mod segment;
+pub mod slots;
 pub mod watermark;
 pub mod writer;
 

@@ -46,4 +46,4 @@ pub use refused::{RecordCheck, RefusedRecord};
 pub use rmgr::Rmgr;
 pub use slru::{SlruRange, SlruTruncation};
 pub use splitter::{RecordRun, WalSplitter};
-pub use v15::{Checkpoint, Parameters, RECORD_HEADER_BYTES, identify};
+pub use v15::{Checkpoint, Parameters, RECORD_HEADER_BYTES, RewriteMapping, SlotState, identify};

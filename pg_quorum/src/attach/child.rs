@@ -15,7 +15,7 @@ use super::open_volume::open_volume;
 use super::report::{Report, Reporter};
 use super::stages::Stages;
 use super::take::{LocalCluster, take};
-use super::{AttachSettings, room, warm};
+use super::{AttachSettings, room, slots, warm};
 
 /// The child's main function. Returns its exit code.
 pub fn run(settings: &AttachSettings, pipe: File) -> i32 {
@@ -88,12 +88,15 @@ async fn open_as_writer(
             ready.cut_bytes, ready.cut_segments
         ));
     }
+    if keep == Keep::ImportedFiles {
+        slots::import(&settings.pgdata, &ready.attachment, &held.config.transport).await?;
+    }
     record_ownership(settings, held.identity, &ready.attachment)?;
-    if keep == Keep::Slots && whole_since.is_some() && whole_since == previous_epoch(&ready.attachment) {
+    if keep == Keep::Statistics && whole_since.is_some() && whole_since == previous_epoch(&ready.attachment) {
         // Until something is changed, the local files are whole in this epoch as well.
         let layout = Layout::new(&settings.pgdata, &ready.attachment.facts);
         warm::note_whole(&layout, ready.attachment.epoch.number, reporter);
-        keep = Keep::SlotsAndPages;
+        keep = Keep::Pages;
     }
     let built = open_volume(
         settings,
@@ -143,14 +146,14 @@ fn look_at_cluster(settings: &AttachSettings, control: &LocalControl) -> Result<
 }
 
 /// Returns which local files to keep. The cluster that the volume was made from keeps all of its files if nothing has
-/// been written to the volume since. Otherwise slots and statistics are kept where a stock server would keep them,
+/// been written to the volume since. Otherwise statistics are kept where a stock server would keep them,
 /// provided that no other compute has held the volume since.
 fn what_to_keep(attachment: &Attachment, identity: &ComputeIdentity, import: Option<Base>) -> Keep {
     if import == Some(attachment.base) && attachment.start_lsn() == attachment.base.lsn {
         return Keep::ImportedFiles;
     }
     match previous_epoch(attachment) {
-        Some(number) if number == identity.last_held_epoch => Keep::Slots,
+        Some(number) if number == identity.last_held_epoch => Keep::Statistics,
         _ => Keep::Nothing,
     }
 }

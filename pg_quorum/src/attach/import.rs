@@ -95,7 +95,7 @@ fn read_cluster(
             .blocking_send(Ok(item))
             .map_err(|_| Failure::new("the import has ended early"))
     };
-    let outcome = walk(layout, &mut send).and_then(|()| cluster.items().try_for_each(send));
+    let outcome = walk(layout, &mut send).and_then(|()| cluster.for_each_item(layout, send));
     if let Err(failure) = outcome {
         // If the import has ended, nothing receives this.
         let _ = sender.blocking_send(Err(std::io::Error::other(failure.message)));

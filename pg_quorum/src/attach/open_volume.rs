@@ -16,8 +16,9 @@ use wal::{ClusterState, ControlFile, RawRecord};
 
 use super::control_file::write_control_file;
 use super::report::Reporter;
+use super::slots::{self, SlotsTask};
 use super::stages::Stages;
-use super::wal::rebuild_wal;
+use super::wal::rebuild;
 use super::{AttachSettings, warm};
 use crate::cache::{Crash, Kept};
 use crate::pg::presence_file;
@@ -42,6 +43,7 @@ pub async fn open_volume(
         transport.clone(),
     )
     .map_err(|error| Failure::new(error.to_string()))?;
+    let slots_task = SlotsTask::spawn(attachment.clone(), transport.clone());
     let layout = Layout::new(&settings.pgdata, &attachment.facts);
     let place = TablespacePlace::AsRecorded(attachment.volume);
     let image = build_directory(
@@ -64,7 +66,12 @@ pub async fn open_volume(
     append(&appender, start, &record, transport.timeouts.quorum).await?;
     attachment.vdl = record.end;
     stages.end("first record");
-    rebuild_wal(&layout, &attachment, &record, transport).await?;
+    let durable = slots_task.finish().await?;
+    pgdata::write_slots(&settings.pgdata, &durable.slots)?;
+    stages.end("slots");
+    let wal_start = slots::wal_start(&layout, &durable, record.start, reporter)?;
+    rebuild(&layout, &attachment, wal_start, record.end, transport).await?;
+    pgdata::rebuild_mappings(&layout, attachment.facts, &durable.slots, wal_start..record.end)?;
     stages.end("WAL");
     if image.left == Left::All {
         control.set_unlogged_lsn(local_control.unlogged_lsn());
@@ -156,12 +163,12 @@ pub async fn build_directory(
                 let was_stopped_here = local_control.state() == ClusterState::ShutDown
                     && local_control.last_checkpoint() == last_record_lsn;
                 let keep = match keep {
-                    Keep::SlotsAndPages if was_stopped_here => Keep::Everything,
-                    Keep::Slots if was_stopped_here => Keep::SlotsAndStatistics,
+                    Keep::Pages if was_stopped_here => Keep::Everything,
+                    Keep::Statistics if !was_stopped_here => Keep::Nothing,
                     other => other,
                 };
                 files = match keep {
-                    Keep::SlotsAndPages => Files::OfACrash,
+                    Keep::Pages => Files::OfACrash,
                     keep if keep.keeps_files() => Files::All,
                     _ => Files::None,
                 };
@@ -222,7 +229,7 @@ fn begin_cache(layout: &Layout, keep: Keep) -> Result<()> {
         return taken_over.map_err(|full| Failure::new(full.to_string()));
     }
     warm::forget_whole();
-    if keep == Keep::SlotsAndPages {
+    if keep == Keep::Pages {
         return Ok(()); // when it is known what the volume has
     }
     presence_file::empty_table().map_err(|error| {

@@ -60,7 +60,7 @@ pub fn make(layout: &Layout, volume: VolumeId, are_pages_good: bool, reporter: &
                 pgdata::empty_wal(layout)?;
             }
         } else if !disk.has_room()? {
-            pgdata::clear(layout, Keep::SlotsAndStatistics, OldFiles::Remove, volume)?;
+            pgdata::clear(layout, Keep::Statistics, OldFiles::Remove, volume)?;
         }
         let made = pgdata::available_bytes(&disk.path)?.saturating_sub(before);
         reporter.log(format!(

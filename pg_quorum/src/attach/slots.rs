@@ -1,58 +1,95 @@
-//! The WAL that is still needed by the replication slots that an attach keeps.
+//! Puts the volume's replication slots into a writer's directory, with the WAL that they need.
 
-use std::fs;
-use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::Path;
 
-use pgdata::{Failure, Layout, Result, read_directory};
+use client::{Attachment, DurableSlots, SlotsError, Transport, update_slots};
+use pgdata::{Failure, Layout, Result};
+use quorum::slots::{Slots, lowest_restart_lsn};
+use tokio::task::JoinHandle;
 use types::Lsn;
+use wal::SlotState;
 
-/// The offset of `restart_lsn` in a slot's state file (`ReplicationSlotOnDisk`, slot.c, 15.18). Before it are a header
-/// of 16 bytes, name, database, persistency, xmin and catalog_xmin.
-const RESTART_LSN_OFFSET: usize = 16 + 64 + 4 * 4;
+use super::report::Reporter;
+use crate::shared::SlotSaves;
 
-/// Returns the start of the oldest WAL that a slot needs, or `None` if no slot needs any.
-pub fn oldest_wal(layout: &Layout) -> Result<Option<Lsn>> {
-    let mut oldest = None;
-    for slot in read_directory(&layout.join("pg_replslot"))? {
-        let path = slot.path().join("state");
-        let state = match fs::read(&path) {
-            Ok(state) => state,
-            // A crash while a slot was being created leaves a directory without a state file.
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            Err(error) => return Err(Failure::file("read", &path)(error)),
-        };
-        let restart = state
-            .get(RESTART_LSN_OFFSET..)
-            .and_then(|rest| rest.first_chunk::<8>())
-            .map(|bytes| Lsn(u64::from_le_bytes(*bytes)))
-            .filter(|lsn| lsn.is_valid());
-        oldest = [oldest, restart].into_iter().flatten().min();
-    }
-    Ok(oldest)
+/// How much of the disk to leave free for the WAL of the server that starts.
+const SPARE_BYTES: u64 = 64 << 20;
+
+/// Saves the slots of the cluster that has been imported. Must be called while the directory is still that cluster's.
+pub async fn import(pgdata: &Path, attachment: &Attachment, transport: &Transport) -> Result<()> {
+    let local = pgdata::read_slots(pgdata)?;
+    let saved = update_slots(attachment, SlotSaves::IMPORT, transport, |slots| {
+        slots.extend(local)
+    });
+    saved.await.map(drop).map_err(not_saved)
 }
 
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
+/// Loads the slots and saves them under the new epoch, while the directory is built.
+pub struct SlotsTask(JoinHandle<Result<DurableSlots>>);
 
-    use super::*;
-
-    #[test]
-    fn the_slot_that_is_furthest_behind_counts() {
-        let pgdata = tempfile::tempdir().unwrap();
-        let layout = Layout::of_tests(pgdata.path());
-        let slot = |name: &str, restart: u64| {
-            let directory = layout.join(Path::new("pg_replslot").join(name));
-            fs::create_dir_all(&directory).unwrap();
-            let mut state = vec![0; 200];
-            state[RESTART_LSN_OFFSET..][..8].copy_from_slice(&restart.to_le_bytes());
-            fs::write(directory.join("state"), state).unwrap();
-        };
-        slot("reserves_nothing", 0);
-        assert_eq!(oldest_wal(&layout).unwrap(), None);
-        slot("ahead", 0x300_0000);
-        slot("behind", 0x200_0028);
-        fs::create_dir_all(layout.join("pg_replslot/half_made")).unwrap();
-        assert_eq!(oldest_wal(&layout).unwrap(), Some(Lsn(0x200_0028)));
+impl SlotsTask {
+    pub fn spawn(attachment: Attachment, transport: Transport) -> SlotsTask {
+        SlotsTask(tokio::spawn(async move {
+            let saved = update_slots(&attachment, SlotSaves::ATTACH, &transport, drop_temporary);
+            saved.await.map_err(not_saved)
+        }))
     }
+
+    pub async fn finish(self) -> Result<DurableSlots> {
+        let ended = |error| Failure::new(format!("loading the replication slots ended early: {error}"));
+        self.0.await.map_err(ended)?
+    }
+}
+
+/// Drops the slots that end with their session, as `RestoreSlotFromDisk` (slot.c, 15.18) does.
+fn drop_temporary(slots: &mut Slots) {
+    slots.retain(|_, slot| SlotState::parse(&slot.state).is_none_or(|state| state.is_persistent));
+}
+
+fn not_saved(error: SlotsError) -> Failure {
+    Failure::new("could not save the volume's replication slots")
+        .detail(error.to_string())
+        .until_nodes_answer()
+}
+
+/// Returns the start of the first WAL segment to rebuild, for an epoch whose first record starts at `first_record`.
+///
+/// The server starts even if a slot does not get its WAL, because only a running server can drop the slot. Using the slot
+/// then reports that its WAL has been removed.
+pub fn wal_start(
+    layout: &Layout,
+    durable: &DurableSlots,
+    first_record: Lsn,
+    reporter: &Reporter,
+) -> Result<Lsn> {
+    let segment_start = |lsn| layout.wal_file(lsn).1;
+    let last = segment_start(first_record);
+    let wanted = lowest_restart_lsn(&durable.slots).map_or(last, segment_start);
+    let kept = wanted.max(durable.wal_start.unwrap_or(last)).min(last);
+    let start = fit_on_disk(layout, kept..last)?;
+    for (name, slot) in &durable.slots {
+        if let Some(restart) = slot.restart_lsn.filter(|restart| *restart < start) {
+            let reason = match restart < kept {
+                true => "the storage nodes no longer have it",
+                false => "the disk has no room for it",
+            };
+            reporter.log(format!(
+                "replication slot \"{name}\" lacks the WAL from {restart} to {start}: {reason}"
+            ));
+        }
+    }
+    Ok(start)
+}
+
+/// Returns from where on these whole WAL segments fit on the disk.
+fn fit_on_disk(layout: &Layout, wal: Range<Lsn>) -> Result<Lsn> {
+    let room =
+        || pgdata::available_bytes(&layout.join("pg_wal")).map(|free| free.saturating_sub(SPARE_BYTES));
+    let wanted_bytes = wal.end.bytes_since(wal.start);
+    if room()? < wanted_bytes {
+        pgdata::remove_set_aside(&layout.join(""))?;
+    }
+    let missing_bytes = wanted_bytes.saturating_sub(room()?);
+    Ok(wal.start + missing_bytes.next_multiple_of(layout.wal_segment_bytes()))
 }

@@ -5,8 +5,7 @@
 //! - A `pwrite` from the WAL buffers always comes from `XLogWrite` (`xlog.c` 15.18). It wakes the link worker.
 //! - `fdatasync` of a WAL segment comes from `issue_xlog_fsync`. It does nothing, because the local log is a cache.
 //!   Once the link worker has exited, it ships the log.
-//! - `fsync` does nothing in `mdimmedsync`, because a relation's file is a cache. All other calls are real, such as
-//!   those for replication slots.
+//! - `fsync` does nothing in `mdimmedsync`, because a relation's file is a cache. All other calls are real.
 //! - `open` remembers which descriptors are WAL segments, and notices the end of a prepared transaction and of a
 //!   checkpoint.
 //! - `pread` of a WAL segment by a process that passes WAL on (a walsender, logical decoding) returns nothing at or

@@ -12,6 +12,7 @@ mod full_disk;
 mod libraries;
 mod promotion;
 mod redo;
+mod slots;
 mod smgr;
 mod sorted_builds;
 mod sparse_copy;
@@ -96,6 +97,7 @@ fn find() -> Result<Vec<Patch>, ElfError> {
     let row = md15::find(&program)?;
     let mut patches = row.patches(&smgr::hooks());
     patches.extend(files::find(&program)?);
+    patches.extend(slots::find(&program)?);
     patches.extend(postmaster_death::find(&program)?);
     patches.extend(libraries::find(&program)?);
     patches.extend(xact::find(&program)?);

@@ -11,6 +11,7 @@ mod read_point;
 mod renewal;
 mod replica;
 mod segment_watch;
+mod slots;
 mod status;
 mod without_worker;
 mod worker;
@@ -27,6 +28,7 @@ use token::TokenFile;
 use tokio::sync::watch;
 use wal::WalError;
 
+pub use slots::{drop_slot, save_slot};
 pub use without_worker::{ask_unchanged_without_worker, fetch_without_worker, ship_without_worker};
 
 use local_wal::LocalWalError;

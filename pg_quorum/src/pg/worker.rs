@@ -228,10 +228,10 @@ pub fn reload_configuration_if_asked() {
 ///
 /// # Errors
 /// The thread could not be created.
-pub fn spawn_quiet_thread(
+pub fn spawn_quiet_thread<T: Send + 'static>(
     name: &str,
-    body: impl FnOnce() + Send + 'static,
-) -> std::io::Result<std::thread::JoinHandle<()>> {
+    body: impl FnOnce() -> T + Send + 'static,
+) -> std::io::Result<std::thread::JoinHandle<T>> {
     // SAFETY: signal sets are local; this thread's mask is restored before the function returns.
     unsafe {
         let mut all: libc::sigset_t = std::mem::zeroed();

@@ -9,6 +9,7 @@ mod free_space;
 mod page_slots;
 mod replay;
 mod segments;
+mod slot_saves;
 mod text;
 mod wake;
 
@@ -27,6 +28,7 @@ pub use free_space::FreeSpaceWorker;
 pub use page_slots::{Asked, FetchError, MAX_BLOCKS_PER_REQUEST, Page, PageSlots, SlotRequest, Ticket};
 pub use replay::{PageId, Replay};
 pub use segments::{SegmentStatus, SharedSegments};
+pub use slot_saves::SlotSaves;
 pub use text::SharedText;
 pub use wake::{create_wakeups, page_wakeup, wal_wakeup};
 
@@ -74,6 +76,7 @@ pub struct SharedState {
     /// The process that makes room in the local page cache.
     pub cache_worker: WorkerLatch,
     pub free_space_worker: FreeSpaceWorker,
+    pub slot_saves: SlotSaves,
     final_shipping: AtomicU32,
     wal_allowance: AtomicU64,
     looks: AtomicU64,

@@ -5,10 +5,12 @@ mod common;
 mod content;
 mod peer;
 mod segment;
+mod slots;
 
 pub use common::{history_from_wire, history_to_wire, optional_epoch, uuid_from_wire, uuid_to_wire};
 pub use peer::{PeerAnswer, PeerQuestion, PullRequest};
 pub use segment::promise_outcome;
+pub use slots::{decode_slots, encode_slots};
 
 /// An invalid message, which was not acted on.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

@@ -457,6 +457,15 @@ impl Derived {
         self.engine().map_or(Lsn::INVALID, |engine| engine.log_floor())
     }
 
+    /// Returns the start of the oldest WAL segment from which on all WAL can be served, if the log begins at `log_begin`.
+    /// Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// There is no page store, or it fails.
+    pub fn wal_start(&self, log_begin: Lsn) -> Result<Lsn, DerivedError> {
+        content::wal_bytes::wal_start(self.engine()?.as_ref(), log_begin)
+    }
+
     /// Returns a page as of `at`, which must be indexed. Blocks on disk I/O.
     ///
     /// # Errors

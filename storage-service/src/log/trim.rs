@@ -13,6 +13,8 @@ pub struct Needs {
     pub own: Lsn,
     /// Needed by the member that has the least of the log. Kept up to a limit.
     pub members: Lsn,
+    /// Needed by the replication slot that is furthest behind. Kept as long as the disk has room.
+    pub slots: Lsn,
 }
 
 /// The limits of a trim.
@@ -21,12 +23,15 @@ struct Limits {
     unneeded_bytes: u64,
     /// Bytes to keep if only a member needs them.
     for_members_bytes: u64,
+    /// Whether the disk has room for log that only slots need.
+    has_room_for_slots: bool,
 }
 
 impl HotLog {
     /// Removes files that are not needed, oldest first, as long as the remaining files have the bytes that are to be
     /// kept. Log is kept for members only up to [`super::LogSettings::kept_bytes`], and only until the last tenth of
-    /// the disk is in use. On a full disk, only this node's own needs count. Returns the number of removed files.
+    /// the disk is in use. The second limit also applies to slots. On a full disk, only this node's own needs count.
+    /// Returns the number of removed files.
     ///
     /// # Errors
     /// A file cannot be removed.
@@ -38,11 +43,15 @@ impl HotLog {
                 let holds_it = contents.places.range(..=lsn).next_back();
                 holds_it.map_or(0, |(_, place)| place.file)
             };
-            let (own_first, members_first) = (file_of(needs.own), file_of(needs.members));
+            let kept_from = match limits.has_room_for_slots {
+                true => needs.own.min(needs.slots),
+                false => needs.own,
+            };
+            let (kept_first, members_first) = (file_of(kept_from), file_of(needs.members));
             let mut bytes: u64 = contents.files.values().map(|file| file.bytes).sum();
             let mut removed = Vec::new();
             while let Some((&number, file)) = contents.files.first_key_value()
-                && number < own_first
+                && number < kept_first
             {
                 let kept_bytes = match number < members_first {
                     true => limits.unneeded_bytes,
@@ -85,13 +94,15 @@ impl HotLog {
             false => self.settings.retention_bytes,
         };
         let is_short = self.disk.room(&self.dir).is_some_and(|room| room.is_short());
-        let for_members_bytes = match is_short || self.is_waiting_for_space() {
+        let is_crowded = is_short || self.is_waiting_for_space();
+        let for_members_bytes = match is_crowded {
             true => unneeded_bytes,
             false => self.settings.kept_bytes.max(unneeded_bytes),
         };
         Limits {
             unneeded_bytes,
             for_members_bytes,
+            has_room_for_slots: !is_crowded,
         }
     }
 }

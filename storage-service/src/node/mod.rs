@@ -4,9 +4,11 @@
 //! * `data_dir`: the lock on the data directory
 //! * `mend`: replaces pages that cannot be built here with copies from peers
 //! * `copy_store`: does the same for all pages when the page store is lost or damaged
+//! * `copy_slots`: copies the replication slots from peers after a missed save
 //! * this file: starts and stops the node
 
 pub mod config;
+mod copy_slots;
 mod copy_store;
 mod data_dir;
 mod mend;
@@ -43,7 +45,7 @@ use crate::metrics::{ObservedNode, PageRequests};
 use crate::segment::catch_up::MAX_MESSAGE_BYTES;
 use crate::segment::{DerivedState, Segment, SegmentError, SegmentSettings};
 use crate::services::{
-    AdminService, PagesService, PeerService, ReadGate, SegmentService, StateService, WalService,
+    AdminService, PagesService, PeerService, ReadGate, SegmentService, SlotsService, StateService, WalService,
 };
 
 /// HTTP/2 windows, large enough that a stream of appends does not wait for window updates.
@@ -169,6 +171,9 @@ impl Node {
             keep_running("upkeep", &segment, &derived, |segment, _| segment.keep_up()),
             keep_running("mending pages", &segment, &derived, mend::run),
             keep_running("replacing the page store", &segment, &derived, copy_store::run),
+            keep_running("copying slots", &segment, &derived, |segment, _| {
+                copy_slots::run(segment)
+            }),
         ];
         tracing::info!(node = %name, segment = %segment.id(), "listening on {address}, data in {}", config.data.display());
         Ok(Node {
@@ -303,6 +308,7 @@ async fn serve(
     let incoming = ReceiverStream::new(tls::incoming(listener, tls));
     let segments = SegmentService::new(Arc::clone(&segment), Arc::clone(&derived));
     let admin = AdminService::new(Arc::clone(&segment), Arc::clone(&derived));
+    let slots = SlotsService::new(Arc::clone(&segment), Arc::clone(&derived));
     let served = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
@@ -318,6 +324,7 @@ async fn serve(
             |request: Request<()>| Grant::of(&request)?.is_peer().map(|()| request),
         ))
         .add_service(v1::admin_server::AdminServer::new(admin).max_decoding_message_size(MAX_MESSAGE_BYTES))
+        .add_service(v1::slots_server::SlotsServer::new(slots).max_decoding_message_size(MAX_MESSAGE_BYTES))
         .add_service(v1::pages_server::PagesServer::new(PagesService::new(
             Arc::clone(&gate),
             Arc::clone(&derived),

@@ -15,6 +15,7 @@ pub mod catch_up;
 mod control;
 mod mend_log;
 mod meta_file;
+mod slots;
 mod upkeep;
 
 use std::io;
@@ -39,6 +40,7 @@ use crate::disk::{Disk, is_no_space};
 use crate::log::{HotLog, LogError, LogObserver, LogSettings, LogView, OpenLog};
 use catch_up::Peer;
 use meta_file::MetaFile;
+use slots::SlotsFile;
 
 /// The operations that the segment needs from the derived state.
 pub trait DerivedState: Send + Sync + 'static {
@@ -95,6 +97,7 @@ pub struct Segment {
     control_ended: Condvar,
     log: Arc<HotLog>,
     meta: MetaFile,
+    slots: SlotsFile,
     view: watch::Sender<LogView>,
     derived: OnceLock<Arc<dyn DerivedState>>,
     /// The last report of each peer.
@@ -119,6 +122,7 @@ impl Segment {
         settings: SegmentSettings,
     ) -> Result<Arc<Segment>, SegmentError> {
         let (meta_file, meta) = MetaFile::open(Arc::clone(&disk), dir, &settings.node)?;
+        let slots = SlotsFile::open(Arc::clone(&disk), dir);
         let (log, found) = HotLog::open(OpenLog {
             disk,
             dir: dir.join("log"),
@@ -164,6 +168,7 @@ impl Segment {
             control_ended: Condvar::new(),
             log,
             meta: meta_file,
+            slots,
             view,
             derived: OnceLock::new(),
             peers: Mutex::new(Vec::new()),

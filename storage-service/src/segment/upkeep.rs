@@ -64,8 +64,8 @@ impl Segment {
         }
     }
 
-    /// Removes log that neither the derived state nor a member needs, and log beyond the limit of what is kept for
-    /// members that are away.
+    /// Removes log that is not needed by the derived state, a member or a replication slot, and log beyond the limits of
+    /// what is kept for members and slots.
     fn trim_log(&self) {
         let Some(derived) = self.derived.get() else {
             return;
@@ -73,16 +73,21 @@ impl Segment {
         let needs = Needs {
             own: derived.log_floor(),
             members: self.needed_by_members(),
+            slots: self.needed_by_slots(),
         };
         if self.log.should_be_shorter(needs.own) {
             derived.hurry();
         }
         let node = &self.settings.node;
         let before = self.members_left_behind();
+        let begin = self.log.begin();
         match self.log.trim(needs) {
             Ok(0) => {}
             Ok(files) => tracing::debug!(%node, files, ?needs, "trimmed the log"),
             Err(error) => tracing::warn!(%node, "the log could not be trimmed: {error}"),
+        }
+        if self.log.begin() > begin.max(needs.slots) {
+            tracing::warn!(%node, "the disk is nearly full: log that a replication slot needs was removed");
         }
         for member in self.members_left_behind() {
             if !before.contains(&member) {

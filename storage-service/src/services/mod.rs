@@ -9,6 +9,7 @@ mod pages;
 mod peer;
 mod read_gate;
 mod segment;
+mod slots;
 mod state;
 mod wal;
 
@@ -17,5 +18,6 @@ pub use pages::PagesService;
 pub use peer::PeerService;
 pub use read_gate::ReadGate;
 pub use segment::SegmentService;
+pub use slots::SlotsService;
 pub use state::StateService;
 pub use wal::WalService;

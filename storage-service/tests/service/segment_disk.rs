@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorum::catch_up::PeerReport;
 use quorum::segment::{AppendHeader, CreateRequest, PromiseRequest, StartRequest};
+use quorum::slots::{ReplicationSlot, SavedSlots, SlotsVersion};
 use quorum::{Refusal, RequestContext};
 use storage_service::disk::{Disk, DiskFile, RealDisk, Room};
 use storage_service::log::LogSettings;
@@ -180,6 +181,21 @@ impl Site {
         self.segment.hear(sender, report, log_begin);
     }
 
+    /// Saves one slot, as the first save of an epoch.
+    fn save_slot(&self, epoch: u64, restart_lsn: Lsn) -> Result<(), Refusal> {
+        let slot = ReplicationSlot {
+            restart_lsn: Some(restart_lsn),
+            ..ReplicationSlot::default()
+        };
+        let saved = SavedSlots {
+            version: SlotsVersion { epoch, number: 1 },
+            slots: [("s".to_owned(), slot)].into(),
+        };
+        self.segment
+            .save_slots(&self.context(epoch), saved)
+            .map_err(|refused| refused.reason)
+    }
+
     fn log_bytes(&self) -> u64 {
         self.segment.log().bytes_on_disk()
     }
@@ -212,6 +228,19 @@ fn small_files() -> LogSettings {
         retention_bytes: 0,
         ..LogSettings::default()
     }
+}
+
+#[test]
+fn only_the_writer_of_the_current_epoch_saves_slots() {
+    let site = Site::start(Arc::new(RealDisk), small_files());
+    site.save_slot(1, BASE).unwrap();
+    site.promise(2).unwrap();
+    assert_eq!(site.save_slot(1, BASE + 8), Err(Refusal::LowerEpoch));
+    assert_eq!(site.save_slot(2, BASE + 8), Err(Refusal::NotStarted));
+    assert!(site.segment.load_slots(&site.context(1)).is_err());
+    site.start_epoch(&[(1, BASE), (2, BASE)]).unwrap();
+    let loaded = site.segment.load_slots(&site.context(2)).unwrap();
+    assert_eq!(loaded.slots["s"].restart_lsn, Some(BASE));
 }
 
 /// The member was away when the base was sent, so log is of no use to it.

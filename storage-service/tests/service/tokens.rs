@@ -9,6 +9,7 @@ use proto::v1::admin_client::AdminClient;
 use proto::v1::pages_client::PagesClient;
 use proto::v1::peer_client::PeerClient;
 use proto::v1::segment_client::SegmentClient;
+use proto::v1::slots_client::SlotsClient;
 use proto::v1::state_client::StateClient;
 use proto::v1::wal_client::WalClient;
 use quorum::RequestContext;
@@ -167,6 +168,13 @@ impl Site {
             context: Some(self.context(volume).into()),
             membership: Some(Membership::first(vec![self.member()]).into()),
         };
+        let slots = v1::SaveSlotsRequest {
+            context: Some(self.context(volume).into()),
+            saved: Some(v1::SavedSlots {
+                version: Some(v1::SlotsVersion { epoch: 1, number: 1 }),
+                slots: Vec::new(),
+            }),
+        };
         vec![
             (
                 "promise",
@@ -181,6 +189,7 @@ impl Site {
                 "addresses",
                 code(calls.segment().renew_addresses(addresses).await),
             ),
+            ("save slots", code(calls.slots().save_slots(slots).await)),
             (
                 "create",
                 code(calls.admin().create_volume(self.create(volume)).await),
@@ -228,6 +237,10 @@ impl Site {
             context: context.clone(),
             ..v1::GetComputeImageRequest::default()
         };
+        let slots = v1::LoadSlotsRequest {
+            context: context.clone(),
+            known: None,
+        };
         let wal = v1::ReadWalRequest {
             context,
             ..v1::ReadWalRequest::default()
@@ -240,6 +253,7 @@ impl Site {
             ("size", code(calls.pages().get_relation_size(size).await)),
             ("hold", first(calls.pages().hold_read_point(hold).await).await),
             ("image", first(calls.state().get_compute_image(image).await).await),
+            ("load slots", code(calls.slots().load_slots(slots).await)),
             ("wal", first(calls.wal().read_wal(wal).await).await),
         ]
     }
@@ -282,6 +296,10 @@ impl tonic::service::Interceptor for Show {
 impl Calls {
     fn service(&self) -> Service {
         InterceptedService::new(self.channel.clone(), Show(self.authorization.clone()))
+    }
+
+    fn slots(&self) -> SlotsClient<Service> {
+        SlotsClient::new(self.service())
     }
 
     fn segment(&self) -> SegmentClient<Service> {

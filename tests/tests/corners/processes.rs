@@ -81,9 +81,9 @@ fn assert_nothing_is_left_behind(cluster: &Cluster) {
     }
 }
 
-/// A slot outlives a crash, as with stock PostgreSQL. Once another compute has written, its positions mean nothing.
+/// A slot outlives a crash, as with stock PostgreSQL. It also has the changes that another compute has made since.
 #[test]
-fn slots_and_leftovers_of_before_another_epoch_are_gone() {
+fn slots_stay_and_leftovers_of_before_another_epoch_are_gone() {
     let settings = eviction::few_buffers().with("wal_level", "logical");
     let plan = Plan {
         settings,
@@ -107,6 +107,7 @@ fn slots_and_leftovers_of_before_another_epoch_are_gone() {
     let mut client = cluster.connect();
     assert_eq!(sql::value(&mut client, slots), "1");
     assert_eq!(sql::value(&mut client, changes), "1");
+    sql::execute(&mut client, "CHECKPOINT"); // saves the confirmed position
     drop(client);
 
     cluster.server.kill_everything().expect("kill the server");
@@ -115,10 +116,9 @@ fn slots_and_leftovers_of_before_another_epoch_are_gone() {
     cluster.start_server();
     assert_nothing_is_left_behind(&cluster);
     let mut client = cluster.connect();
-    assert_eq!(sql::value(&mut client, slots), "0");
-    sql::value(&mut client, make_slot);
+    assert_eq!(sql::value(&mut client, slots), "1");
     sql::execute(&mut client, "INSERT INTO t VALUES (3)");
-    assert_eq!(sql::value(&mut client, changes), "1");
+    assert_eq!(sql::value(&mut client, changes), "2");
     assert_eq!(sql::value(&mut client, "SELECT sum(a) FROM t"), "6");
     drop(client);
     check_everything(&cluster.server);

@@ -2,8 +2,10 @@
 
 mod relation_names;
 mod stopped_cluster;
+mod wal_files;
 mod walk;
 
 pub use relation_names::RelationName;
 pub use stopped_cluster::{StoppedCluster, stopped_cluster};
+pub(crate) use wal_files::for_each_wal_piece;
 pub use walk::{for_each_fork, measure, walk};

@@ -4,22 +4,22 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
+use quorum::slots::lowest_restart_lsn;
 use types::{ClusterFacts, ContentItem, Lsn};
 use wal::{ClusterState, ControlFile, WalSplitter};
 
+use super::for_each_wal_piece;
 use crate::failure::{Failure, Result};
 use crate::layout::Layout;
-
-/// The maximum size of one WAL item in bytes.
-const WAL_PIECE_BYTES: usize = 1 << 20;
+use crate::slots::{for_each_mapping, read_slots};
 
 /// A cleanly stopped cluster, ready to be imported.
 #[derive(Clone, Debug)]
 pub struct StoppedCluster {
     /// The end of the shutdown checkpoint's record, which is the LSN of the base.
     pub end: Lsn,
-    /// The WAL up to `end`, from the start of its last segment.
-    pub wal_prefix: Bytes,
+    /// The start of the WAL to import: that of its last segment, or of an earlier one that a replication slot needs.
+    pub wal_start: Lsn,
     pub control_file: Bytes,
 }
 
@@ -34,32 +34,38 @@ pub fn stopped_cluster(
     let end = shutdown_checkpoint_end(layout, facts, control.last_checkpoint())?;
     // If the record ends exactly where its segment ends, nothing of the next segment has to be sent.
     let last_byte = Lsn(end.0 - 1);
-    let (path, segment_start) = layout.wal_file(last_byte);
-    let file = File::open(&path).map_err(Failure::file("open", &path))?;
-    let mut wal = vec![0; usize::try_from(end.bytes_since(segment_start)).unwrap_or(0)];
-    file.read_exact_at(&mut wal, 0)
-        .map_err(Failure::file("read", &path))?;
+    let (_, mut wal_start) = layout.wal_file(last_byte);
+    let slots = read_slots(&layout.join(""))?;
+    let wanted = lowest_restart_lsn(&slots).unwrap_or(wal_start);
+    while wanted < wal_start {
+        let (path, start) = layout.wal_file(Lsn(wal_start.0 - 1));
+        if !path.exists() {
+            break;
+        }
+        wal_start = start;
+    }
+    // Each attach reads this WAL, and then it is too late to refuse it.
+    for_each_mapping(layout, facts, &slots, wal_start..end, |_| Ok(())).map_err(|failure| {
+        failure.hint("Start the cluster without pg_quorum, and let its logical slots catch up or drop them.")
+    })?;
     Ok(StoppedCluster {
         end,
-        wal_prefix: wal.into(),
+        wal_start,
         control_file: Bytes::copy_from_slice(control_bytes),
     })
 }
 
 impl StoppedCluster {
-    /// Returns the items that the walk over the directory leaves out.
-    pub fn items(&self) -> impl Iterator<Item = ContentItem> + '_ {
-        let start = Lsn(self.end.0 - self.wal_prefix.len() as u64);
-        let pieces = (0..self.wal_prefix.len())
-            .step_by(WAL_PIECE_BYTES)
-            .map(move |at| {
-                let until = (at + WAL_PIECE_BYTES).min(self.wal_prefix.len());
-                ContentItem::WalPrefix {
-                    lsn: start + at as u64,
-                    wal: self.wal_prefix.slice(at..until),
-                }
-            });
-        pieces.chain([ContentItem::ControlFile(self.control_file.clone())])
+    /// Visits the items that the walk over the directory leaves out.
+    pub fn for_each_item(
+        &self,
+        layout: &Layout,
+        mut visit: impl FnMut(ContentItem) -> Result<()>,
+    ) -> Result<()> {
+        for_each_wal_piece(layout, self.wal_start..self.end, |lsn, wal| {
+            visit(ContentItem::WalPrefix { lsn, wal })
+        })?;
+        visit(ContentItem::ControlFile(self.control_file.clone()))
     }
 }
 

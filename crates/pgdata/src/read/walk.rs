@@ -1,7 +1,7 @@
 //! The walk over a stopped cluster's directory, item by item.
 //!
 //! It leaves out what nothing in the volume depends on: unlogged relations except for their init forks, temporary
-//! relations, statistics, slots, notifications, and subtransaction state.
+//! relations, statistics, notifications, and subtransaction state. Replication slots are not part of the base.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;

@@ -20,21 +20,18 @@ use crate::compute::is_marked;
 use crate::failure::{Failure, Result};
 use crate::layout::{DIRECTORIES, Layout, parse_number};
 use crate::parallel;
+use crate::slots::{MAPPINGS_DIRECTORY, SLOTS_DIRECTORY, SNAPSHOTS_DIRECTORY};
 
 /// What to keep from the last run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
-    /// Nothing: another compute has held the volume since, or the directory is new.
     Nothing,
-    /// Replication slots, and what logical ones need. No other compute has written since, so this is like a crash of a
-    /// stock server.
-    Slots,
-    /// Also the files of relations, as a crash left them: see the extension's cache. The builder removes those that the
-    /// volume does not have.
-    SlotsAndPages,
-    /// The slots and the statistics: the server was stopped cleanly.
-    SlotsAndStatistics,
-    /// Everything but the WAL. The files are good: see the extension's warm start.
+    /// The files of relations, as a crash left them: see the extension's cache. The builder removes those that the volume
+    /// does not have.
+    Pages,
+    /// The statistics, which are valid only after a clean stop.
+    Statistics,
+    /// Everything but the WAL and the replication slots. The files are good: see the extension's warm start.
     Everything,
     /// Like [`Keep::Everything`], after the cluster has just been imported.
     ImportedFiles,
@@ -77,16 +74,18 @@ const ALWAYS_EMPTIED: [&str; 11] = [
     "pg_wal",
     "pg_xact",
 ];
-const SLOT_DIRECTORIES: [&str; 3] = ["pg_replslot", "pg_logical/snapshots", "pg_logical/mappings"];
 
 /// Empties PGDATA for the volume's content. Outside PGDATA, only files that are marked as a cache of the volume are
 /// removed.
 pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId) -> Result<()> {
     make_directories(layout)?;
+    for directory in [SLOTS_DIRECTORY, SNAPSHOTS_DIRECTORY, MAPPINGS_DIRECTORY] {
+        empty_directory(&layout.join(directory), &[])?;
+    }
     if keep.keeps_files() {
         return empty_wal(layout);
     }
-    let keeps_relations = keep == Keep::SlotsAndPages;
+    let keeps_relations = keep == Keep::Pages;
     if old_files == OldFiles::SetAside {
         set_aside(layout, keeps_relations)?;
     }
@@ -99,13 +98,8 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
     for directory in ALWAYS_EMPTIED {
         empty_directory(&layout.join(directory), &["archive_status"])?;
     }
-    if keep != Keep::SlotsAndStatistics {
+    if keep != Keep::Statistics {
         empty_directory(&layout.join("pg_stat"), &[])?;
-    }
-    if keep == Keep::Nothing {
-        for directory in SLOT_DIRECTORIES {
-            empty_directory(&layout.join(directory), &[])?;
-        }
     }
     remove_file(&layout.join("pg_logical/replorigin_checkpoint"))
 }

@@ -32,15 +32,7 @@ impl SegmentMachine {
     /// # Errors
     /// The refusal to send back, which is final for the connection.
     pub fn append(&mut self, header: AppendHeader, now: Monotonic) -> Result<(), Box<Refused>> {
-        self.refuse_if_damaged(now)?;
-        self.refuse_unless_promised(header.epoch, now)?;
-        if self.meta.started() != header.epoch {
-            return Err(self.refuse(
-                Refusal::NotStarted,
-                now,
-                format!("epoch {} is promised here, but not started", header.epoch),
-            ));
-        }
+        self.check_started(header.epoch, now)?;
         if header.has_records {
             self.refuse_if_read_only(now)?;
         }
@@ -53,6 +45,20 @@ impl SegmentMachine {
             self.vdl = self.vdl.max(header.vdl);
         }
         self.pgmrpl = self.pgmrpl.max(header.pgmrpl.min(self.vdl));
+        Ok(())
+    }
+
+    /// Checks that the segment votes, has started this epoch, and has promised no later one.
+    ///
+    /// # Errors
+    /// The refusal to send back.
+    pub fn check_started(&self, epoch: Epoch, now: Monotonic) -> Result<(), Box<Refused>> {
+        self.refuse_if_damaged(now)?;
+        self.refuse_unless_promised(epoch, now)?;
+        if self.meta.started() != epoch {
+            let message = format!("epoch {epoch} is promised here, but not started");
+            return Err(self.refuse(Refusal::NotStarted, now, message));
+        }
         Ok(())
     }
 

@@ -6,12 +6,16 @@ pub(crate) mod checkpoint;
 pub(crate) mod control;
 mod identify;
 pub(crate) mod kind;
+mod rewrite_mapping;
 pub(crate) mod settings;
+mod slot_state;
 
 pub use checkpoint::Checkpoint;
 pub use identify::identify;
 pub(crate) use identify::is_known;
+pub use rewrite_mapping::RewriteMapping;
 pub use settings::Parameters;
+pub use slot_state::SlotState;
 
 /// `XLOG_PAGE_MAGIC`.
 pub(crate) const PAGE_MAGIC: u16 = 0xD110;

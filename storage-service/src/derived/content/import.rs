@@ -34,7 +34,7 @@ const COPY_PREFIX: &str = "copy-";
 /// Bytes in one commit.
 const BATCH_BYTES: usize = 1 << 20;
 /// Size of the pieces in which a WAL prefix is stored.
-const WAL_PIECE_BYTES: usize = 1 << 20;
+pub(super) const WAL_PIECE_BYTES: usize = 1 << 20;
 
 /// An import under way.
 pub struct Import {

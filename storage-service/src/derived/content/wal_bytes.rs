@@ -3,6 +3,7 @@
 use types::Lsn;
 use wal::WalBuilder;
 
+use super::import::WAL_PIECE_BYTES;
 use crate::derived::engine::Engine;
 use crate::derived::error::DerivedError;
 use crate::derived::record_log::LogRecords;
@@ -12,6 +13,26 @@ use crate::derived::store::Space;
 
 /// Bytes of records to read from the log at a time.
 const LOG_READ_BYTES: usize = 1 << 20;
+
+/// Returns the start of the oldest WAL segment from which on a [`WalBytesReader`] finds everything.
+///
+/// # Errors
+/// The store fails.
+pub fn wal_start(engine: &Engine, log_begin: Lsn) -> Result<Lsn, DerivedError> {
+    let mut start = log_begin.max(engine.base.begin());
+    if start == engine.base.begin() {
+        let (view, range) = (engine.store.view(), MetaRange::wal_prefix());
+        let first = view
+            .versions(Space::Meta, &range.from, &range.to)
+            .next()
+            .transpose()?;
+        if let Some(MetaKey::WalPrefix(lsn)) = first.and_then(|first| MetaKey::from_bytes(&first.key)) {
+            start = lsn;
+        }
+    }
+    let segment_bytes = u64::from(engine.facts().wal_segment_bytes);
+    Ok(Lsn(start.0.next_multiple_of(segment_bytes)))
+}
 
 /// Reads the WAL in `[start, end)` piece by piece.
 pub struct WalBytesReader<'a> {
@@ -73,11 +94,11 @@ impl<'a> WalBytesReader<'a> {
             floor: self.engine.base.begin(),
         };
         let view = self.engine.store.view();
-        let range = MetaRange::wal_prefix();
         // The last piece that starts at or before the position.
+        let from = MetaKey::WalPrefix(Lsn(self.at.0.saturating_sub(WAL_PIECE_BYTES as u64))).to_bytes();
         let behind = MetaKey::WalPrefix(self.at + 1).to_bytes();
         let mut found = None;
-        for version in view.versions(Space::Meta, &range.from, &behind) {
+        for version in view.versions(Space::Meta, &from, &behind) {
             found = Some(version?);
         }
         let version = found.ok_or_else(too_old)?;

@@ -1,0 +1,90 @@
+//! Copies the replication slots from a peer that has a newer version.
+//!
+//! A writer waits for four segments only, and may not save again for a long time. A segment that has missed a save would
+//! keep its log for a dropped slot, or trim the log of a new one.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use proto::v1;
+use proto::v1::slots_client::SlotsClient;
+use quorum::QuorumSet;
+use quorum::slots::{SavedSlots, SlotsVersion};
+use tokio::task::spawn_blocking;
+use tonic::transport::Channel;
+use types::{Membership, SegmentId, SegmentMember};
+
+use super::mend;
+use crate::segment::Segment;
+use crate::segment::catch_up::{MAX_MESSAGE_BYTES, peer_channel};
+
+/// How often to ask the peers.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How long to wait for a peer's answer.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Connections by address. `None` if the address is invalid.
+type Channels = HashMap<String, Option<Channel>>;
+
+/// Runs until the task is aborted.
+pub async fn run(segment: Arc<Segment>) {
+    let mut channels = Channels::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if let Some(membership) = segment.membership()
+            && let Err(error) = copy_newest(&segment, &membership, &mut channels).await
+        {
+            tracing::warn!(node = %segment.settings().node, "the replication slots could not be copied: {error}");
+        }
+    }
+}
+
+async fn copy_newest(
+    segment: &Arc<Segment>,
+    membership: &Membership,
+    channels: &mut Channels,
+) -> std::io::Result<()> {
+    channels.retain(|address, _| membership.members.iter().any(|member| member.address == *address));
+    let own = Arc::clone(segment);
+    let known = spawn_blocking(move || own.slots_version()).await?;
+    let mut questions = Vec::new();
+    for peer in membership
+        .members
+        .iter()
+        .filter(|member| member.segment != segment.id())
+    {
+        let connect = || peer_channel(&peer.address, segment.settings().tls.as_ref());
+        if let Some(channel) = channels.entry(peer.address.clone()).or_insert_with(connect) {
+            questions.push(ask(segment, peer, channel.clone(), known));
+        }
+    }
+    let answers: HashMap<_, _> = join_all(questions).await.into_iter().flatten().collect();
+    // Only a read quorum is certain to have what this segment has acknowledged before its file was damaged.
+    if known.is_none() && !QuorumSet::of(membership).is_read_quorum(|peer| answers.contains_key(&peer)) {
+        return Ok(());
+    }
+    let own = Arc::clone(segment);
+    spawn_blocking(move || own.adopt_slots(SavedSlots::newest(answers.into_values()))).await?
+}
+
+/// Returns a peer's slots, or the default if it has nothing newer. Returns `None` without an answer.
+async fn ask(
+    segment: &Segment,
+    peer: &SegmentMember,
+    channel: Channel,
+    known: Option<SlotsVersion>,
+) -> Option<(SegmentId, SavedSlots)> {
+    let started = segment.subscribe().borrow().started;
+    let request = v1::LoadSlotsRequest {
+        context: Some(mend::context(segment, peer, started)?.into()),
+        known: known.map(Into::into),
+    };
+    let mut client = SlotsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let reply = tokio::time::timeout(PATIENCE, client.load_slots(request)).await;
+    let v1::LoadSlotsReply { saved, refused } = reply.ok()?.ok()?.into_inner();
+    refused
+        .is_none()
+        .then(|| (peer.segment, saved.unwrap_or_default().into()))
+}
