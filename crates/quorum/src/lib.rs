@@ -5,6 +5,7 @@
 //! * [`catch_up`]: which part of a peer's log a segment may take over
 //! * [`writer`]: how a writer takes a volume: promises, the choice of the log, starts
 //! * [`succession`]: which replica becomes the writer, and when
+//! * [`slots`]: which version of the volume's replication slots counts
 //! * [`watermark`]: what is durable: SCL, PGCL, VCL, VDL
 //!
 //! Time comes in as [`Monotonic`]; randomness (a writer's UUID) and addresses come from the caller.
@@ -14,6 +15,7 @@ mod clock;
 pub mod quorum_set;
 mod refusal;
 pub mod segment;
+pub mod slots;
 pub mod succession;
 pub mod watermark;
 pub mod writer;
