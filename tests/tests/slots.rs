@@ -238,6 +238,35 @@ fn changes_before_a_catalog_rewrite_are_decoded_after_a_failover() {
 }
 
 #[test]
+fn the_slots_go_to_a_replica_whose_settings_allow_them() {
+    let (mut cluster, mut client) = start("slots-successor");
+    let unfit = [
+        ("wal_level", "replica", "Set wal_level to logical"),
+        ("max_replication_slots", "0", "Set max_replication_slots to 1"),
+    ];
+    let unfit = unfit.map(|(name, value, hint)| {
+        let replica = cluster.create_replica();
+        replica
+            .configure(&Settings::default().with(name, value))
+            .expect("write postgresql.conf");
+        replica.start().expect("start a replica");
+        (replica, hint)
+    });
+    let fit = cluster.create_replica();
+    fit.start().expect("start a replica");
+    sql::execute(&mut client, "INSERT INTO t VALUES (1)");
+    cluster.burn_compute();
+    for (replica, hint) in unfit {
+        capture(cluster.quorumctl().args(["failover", "--to", &replica.name()]))
+            .expect_err("it stays a replica");
+        let log = fs::read_to_string(&replica.log).expect("read the log");
+        assert!(log.contains(hint) && replica.postmaster().is_some(), "{log}");
+    }
+    cluster.fail_over_to(fit);
+    assert_eq!(consume(&mut cluster.connect()), "1");
+}
+
+#[test]
 fn dropped_slot_stays_dropped_with_nodes_away() {
     let (mut cluster, mut client) = start("slots-dropped");
     (0..2).for_each(|node| cluster.kill_node(node));

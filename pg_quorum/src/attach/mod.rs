@@ -82,6 +82,9 @@ pub struct AttachSettings {
     /// How long to wait for four nodes.
     pub patience: Duration,
     pub max_prepared_transactions: u64,
+    pub max_replication_slots: u64,
+    /// Whether `wal_level` is `logical`.
+    pub has_logical_wal: bool,
     /// `CATALOG_VERSION_NO` of this server.
     pub catalog_version: u32,
     /// Whether this server is a read replica.
@@ -105,6 +108,8 @@ impl AttachSettings {
                 Occasion::CrashRestart => RESTART_ATTEMPT,
             },
             max_prepared_transactions: config::get_number("max_prepared_transactions"),
+            max_replication_slots: config::get_number("max_replication_slots"),
+            has_logical_wal: config::get("wal_level") == "logical",
             catalog_version: server::catalog_version(),
             is_replica,
             can_follow: crate::settings::can_follow(),

@@ -67,6 +67,7 @@ pub async fn open_volume(
     attachment.vdl = record.end;
     stages.end("first record");
     let durable = slots_task.finish().await?;
+    slots::check_settings(settings, &durable.slots)?;
     pgdata::write_slots(&settings.pgdata, &durable.slots)?;
     stages.end("slots");
     let wal_start = slots::wal_start(&layout, &durable, record.start, reporter)?;

@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 use types::Lsn;
 use wal::SlotState;
 
+use super::AttachSettings;
 use super::report::Reporter;
 use crate::shared::SlotSaves;
 
@@ -51,6 +52,27 @@ fn not_saved(error: SlotsError) -> Failure {
     Failure::new("could not save the volume's replication slots")
         .detail(error.to_string())
         .until_nodes_answer()
+}
+
+/// Checks that the server's settings allow these slots. PostgreSQL's own check (`RestoreSlotFromDisk`, slot.c, 15.18) would end
+/// the server, even if it could go on as a replica.
+pub fn check_settings(settings: &AttachSettings, slots: &Slots) -> Result<()> {
+    let (needed, limit) = (slots.len() as u64, settings.max_replication_slots);
+    if needed > limit {
+        return Err(Failure::new(format!(
+            "max_replication_slots is {limit}, but the volume has replication slots: {needed}"
+        ))
+        .hint(format!("Set max_replication_slots to {needed} or more.")));
+    }
+    for (name, slot) in slots {
+        if !settings.has_logical_wal && SlotState::parse(&slot.state).is_some_and(|state| state.is_logical) {
+            return Err(Failure::new(format!(
+                "wal_level is not logical, but the volume has the logical replication slot \"{name}\""
+            ))
+            .hint("Set wal_level to logical."));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the start of the first WAL segment to rebuild, for an epoch whose first record starts at `first_record`.

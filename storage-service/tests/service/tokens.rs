@@ -11,9 +11,11 @@ use proto::v1::peer_client::PeerClient;
 use proto::v1::segment_client::SegmentClient;
 use proto::v1::slots_client::SlotsClient;
 use proto::v1::state_client::StateClient;
+use proto::v1::succession_client::SuccessionClient;
 use proto::v1::wal_client::WalClient;
 use quorum::RequestContext;
 use quorum::segment::{CreateRequest, PromiseRequest, StartRequest};
+use quorum::succession::{Announcement, ServerReport, ServerState};
 use quorumctl::authority as certificates;
 use storage_service::node::Node;
 use tempfile::TempDir;
@@ -127,6 +129,14 @@ impl Site {
         request.into()
     }
 
+    fn announcement(&self, volume: VolumeId, state: ServerState) -> v1::AnnounceRequest {
+        let announcement = Announcement {
+            report: ServerReport::new(ComputeId::random(), state),
+            lease: Duration::ZERO,
+        };
+        (self.context(volume), announcement).into()
+    }
+
     fn import_header(&self, volume: VolumeId) -> v1::ImportChunk {
         let facts = ClusterFacts {
             system_identifier: 7,
@@ -168,6 +178,11 @@ impl Site {
             context: Some(self.context(volume).into()),
             membership: Some(Membership::first(vec![self.member()]).into()),
         };
+        let writer = self.announcement(volume, ServerState::Writer);
+        let handover = v1::OrderHandoverRequest {
+            context: Some(self.context(volume).into()),
+            successor: vec![1; 16].into(),
+        };
         let slots = v1::SaveSlotsRequest {
             context: Some(self.context(volume).into()),
             saved: Some(v1::SavedSlots {
@@ -188,6 +203,11 @@ impl Site {
             (
                 "addresses",
                 code(calls.segment().renew_addresses(addresses).await),
+            ),
+            ("writer", code(calls.succession().announce(writer).await)),
+            (
+                "handover",
+                code(calls.succession().order_handover(handover).await),
             ),
             ("save slots", code(calls.slots().save_slots(slots).await)),
             (
@@ -237,6 +257,10 @@ impl Site {
             context: context.clone(),
             ..v1::GetComputeImageRequest::default()
         };
+        let replica = self.announcement(volume, ServerState::Streaming);
+        let outlook = v1::GetOutlookRequest {
+            context: context.clone(),
+        };
         let slots = v1::LoadSlotsRequest {
             context: context.clone(),
             known: None,
@@ -253,6 +277,8 @@ impl Site {
             ("size", code(calls.pages().get_relation_size(size).await)),
             ("hold", first(calls.pages().hold_read_point(hold).await).await),
             ("image", first(calls.state().get_compute_image(image).await).await),
+            ("replica", code(calls.succession().announce(replica).await)),
+            ("outlook", code(calls.succession().get_outlook(outlook).await)),
             ("load slots", code(calls.slots().load_slots(slots).await)),
             ("wal", first(calls.wal().read_wal(wal).await).await),
         ]
@@ -300,6 +326,10 @@ impl Calls {
 
     fn slots(&self) -> SlotsClient<Service> {
         SlotsClient::new(self.service())
+    }
+
+    fn succession(&self) -> SuccessionClient<Service> {
+        SuccessionClient::new(self.service())
     }
 
     fn segment(&self) -> SegmentClient<Service> {

@@ -1,7 +1,11 @@
 //! What operators see and order.
 
+use std::io::Write;
+use std::net::TcpStream;
+
 use deployment::{Server, ShutdownMode, Signal, capture, kill};
 use pg_quorum_tests::cluster::Cluster;
+use pg_quorum_tests::ports::free_ports;
 use pg_quorum_tests::{sql, wait_for};
 
 use crate::group::{Group, PATIENCE, is_true, log, start, wait_until};
@@ -9,6 +13,14 @@ use crate::group::{Group, PATIENCE, is_true, log, start, wait_until};
 fn promote(replica: &Server) {
     let mut pg_ctl = replica.account.command(replica.binaries.postgres("pg_ctl"));
     capture(pg_ctl.args(["promote", "--wait", "-D"]).arg(&replica.pgdata)).expect("pg_ctl promote");
+}
+
+fn scrape(address: &str) -> String {
+    let mut connection = TcpStream::connect(address).expect("connect to the node");
+    connection
+        .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
+        .expect("send a request");
+    std::io::read_to_string(connection).expect("read the metrics")
 }
 
 #[test]
@@ -48,8 +60,13 @@ fn pg_ctl_promote_takes_the_volume_with_commits_that_did_not_wait() {
 }
 
 #[test]
-fn sql_and_the_tool_show_the_replicas() {
-    let group = Group::start("shown-replicas", &[7]);
+fn sql_the_tool_and_metrics_show_the_replicas() {
+    let mut group = Group::start("shown-replicas", &[7]);
+    let metrics = format!("127.0.0.1:{}", free_ports(1));
+    group.cluster.kill_node(0);
+    group
+        .cluster
+        .start_node_with(0, &vec!["--metrics".to_owned(), metrics.clone()]);
     let (writer, replica) = (&group.cluster.server, &group.replicas[0]);
     let mut reader = sql::connect(&replica.uri());
     sql::execute(&mut reader, "SELECT pg_wal_replay_pause()");
@@ -72,6 +89,13 @@ fn sql_and_the_tool_show_the_replicas() {
     let listed: serde_json::Value = serde_json::from_str(&listed).expect("JSON");
     assert_eq!(listed[0]["name"], replica.name());
     assert_eq!(listed[0]["state"], "paused");
+    let compute = &listed[0]["compute"];
+    let labels = format!("node=\"az1-1\",replica=\"{}\",compute={compute}", replica.name());
+    wait_for("the node has the replica's metrics", PATIENCE, || {
+        let text = scrape(&metrics);
+        text.contains(&format!("pg_quorum_replica_priority{{{labels}}} 7"))
+            && text.contains(&format!("pg_quorum_replica_state{{{labels},state=\"paused\"}} 1"))
+    });
     sql::execute(&mut reader, "SELECT pg_wal_replay_resume()");
     wait_until(
         writer,

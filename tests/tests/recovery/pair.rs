@@ -156,6 +156,7 @@ pub fn set(server: &Server, name: &str, value: &str) {
 pub fn follow(replica: &Server, sender: &Server) {
     let mut client = sql::connect(&replica.uri());
     let port = sender.port;
+    sql::execute(&mut client, "ALTER SYSTEM SET pg_quorum.follow_writer = off");
     sql::execute(
         &mut client,
         &format!("ALTER SYSTEM SET primary_conninfo = 'host=127.0.0.1 port={port} user=postgres'"),
