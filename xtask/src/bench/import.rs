@@ -9,7 +9,7 @@ use deployment::ShutdownMode;
 use super::figure::Figures;
 use super::kernel::{bytes_below, proc_number, require_free};
 use super::psql::fill;
-use super::setup::Bench;
+use super::setup::{Bench, Rig};
 use super::start::{last_line, seconds_behind, seconds_to_answer};
 use crate::report;
 
@@ -19,14 +19,19 @@ const SCALE_PER_GB: f64 = 67.0;
 /// the stores' journals.
 const DISK_SHARE: f64 = 5.0;
 
-pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+/// Returns a stopped cluster with pgbench's tables, which its next start imports.
+pub fn cluster_to_import(bench: &Bench<'_>) -> Result<Rig> {
     let gigabytes = bench.options.import_gb;
     require_free(&bench.root, 2.0 + DISK_SHARE * gigabytes)?;
-    let rig = bench.adopted("import", |rig| {
+    bench.adopted("import", |rig| {
         rig.server.start()?;
         fill(&rig.server, (gigabytes * SCALE_PER_GB).ceil() as u32)?;
         rig.server.stop(ShutdownMode::Fast)
-    })?;
+    })
+}
+
+pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    let rig = cluster_to_import(bench)?;
     let cluster =
         bytes_below(&rig.server.pgdata.join("base"))? + bytes_below(&rig.server.pgdata.join("global"))?;
     report::detail(&format!("a cluster of {:.2} GB, stopped", cluster / 1e9));

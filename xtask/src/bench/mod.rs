@@ -2,6 +2,7 @@
 //! drifts.
 
 mod attach;
+mod attach_replica;
 mod beside_a_load;
 mod cache_size;
 mod cached;
@@ -16,9 +17,12 @@ mod psql;
 mod recording;
 mod redo_records;
 mod redo_stream;
+mod replica_cost;
+mod replica_redo;
 mod restart;
 mod scan;
 mod setup;
+mod standby;
 mod start;
 mod wire;
 
@@ -35,7 +39,7 @@ use crate::{report, setup as machine};
 #[derive(Args)]
 pub struct BenchOptions {
     /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, redo-stream, redo-records, ingest, scan,
-    /// pointread, cached, cache-size, attach, restart, import, lag.
+    /// pointread, cached, cache-size, attach, restart, import, lag, replica-redo, replica-cost, attach-replica.
     names: Vec<String>,
     /// Also append the figures to this file.
     #[arg(long)]
@@ -59,7 +63,7 @@ pub struct BenchOptions {
     /// out.
     #[arg(long, default_value_t = 100_000)]
     tables: u32,
-    /// Import a cluster of this size in the benchmark import, in GB.
+    /// Import a cluster of this size in the benchmarks import and attach-replica, in GB.
     #[arg(long, default_value_t = 2.0)]
     import_gb: f64,
     /// Use the 16 ports from this one on.
@@ -72,7 +76,7 @@ pub struct BenchOptions {
 
 type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 14] = [
+const BENCHMARKS: [(&str, Benchmark); 17] = [
     ("commit", commit::run),
     ("beside-a-load", beside_a_load::run),
     ("wire", wire::run),
@@ -87,6 +91,9 @@ const BENCHMARKS: [(&str, Benchmark); 14] = [
     ("restart", restart::run),
     ("import", import::run),
     ("lag", lag::run),
+    ("replica-redo", replica_redo::run),
+    ("replica-cost", replica_cost::run),
+    ("attach-replica", attach_replica::run),
 ];
 
 /// Runs the benchmarks.
