@@ -82,6 +82,13 @@ pub fn median(mut values: Vec<f64>) -> f64 {
         .unwrap_or(0.0)
 }
 
+/// Returns the lowest value that is at or above `percent` percent of all values.
+pub fn quantile(values: &mut [f64], percent: usize) -> f64 {
+    values.sort_by(f64::total_cmp);
+    let rank = (values.len() * percent).div_ceil(100);
+    values.get(rank.saturating_sub(1)).copied().unwrap_or(0.0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

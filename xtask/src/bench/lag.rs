@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 use deployment::capture;
 
-use super::figure::{Figures, median};
+use super::figure::{Figures, median, quantile};
 use super::psql::{pgbench, psql};
 use super::setup::{Bench, build_driver};
 use super::standby::Standby;
@@ -52,10 +52,4 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let [ours, stock] = &mut lags;
     figures.compare("lag_p50", quantile(ours, 50), quantile(stock, 50), "ms")?;
     figures.compare("lag_p95", quantile(ours, 95), quantile(stock, 95), "ms")
-}
-
-fn quantile(values: &mut [f64], percent: usize) -> f64 {
-    values.sort_by(f64::total_cmp);
-    let rank = (values.len() * percent).div_ceil(100);
-    values.get(rank.saturating_sub(1)).copied().unwrap_or(0.0)
 }

@@ -7,6 +7,7 @@ mod beside_a_load;
 mod cache_size;
 mod cached;
 mod commit;
+mod failover;
 mod figure;
 mod import;
 mod ingest;
@@ -39,7 +40,7 @@ use crate::{report, setup as machine};
 #[derive(Args)]
 pub struct BenchOptions {
     /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, redo-stream, redo-records, ingest, scan,
-    /// pointread, cached, cache-size, attach, restart, import, lag, replica-redo, replica-cost, attach-replica.
+    /// pointread, cached, cache-size, attach, restart, import, lag, replica-redo, replica-cost, attach-replica, failover.
     names: Vec<String>,
     /// Also append the figures to this file.
     #[arg(long)]
@@ -66,6 +67,9 @@ pub struct BenchOptions {
     /// Import a cluster of this size in the benchmarks import and attach-replica, in GB.
     #[arg(long, default_value_t = 2.0)]
     import_gb: f64,
+    /// Measure this many failovers of each kind in the benchmark failover.
+    #[arg(long, default_value_t = 50)]
+    failovers: u32,
     /// Use the 16 ports from this one on.
     #[arg(long, default_value_t = 16432)]
     port_base: u16,
@@ -76,7 +80,7 @@ pub struct BenchOptions {
 
 type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 17] = [
+const BENCHMARKS: [(&str, Benchmark); 18] = [
     ("commit", commit::run),
     ("beside-a-load", beside_a_load::run),
     ("wire", wire::run),
@@ -94,6 +98,7 @@ const BENCHMARKS: [(&str, Benchmark); 17] = [
     ("replica-redo", replica_redo::run),
     ("replica-cost", replica_cost::run),
     ("attach-replica", attach_replica::run),
+    ("failover", failover::run),
 ];
 
 /// Runs the benchmarks.
