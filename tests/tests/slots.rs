@@ -255,12 +255,17 @@ fn the_slots_go_to_a_replica_whose_settings_allow_them() {
     let fit = cluster.create_replica();
     fit.start().expect("start a replica");
     sql::execute(&mut client, "INSERT INTO t VALUES (1)");
-    cluster.burn_compute();
     for (replica, hint) in unfit {
         capture(cluster.quorumctl().args(["failover", "--to", &replica.name()]))
             .expect_err("it stays a replica");
         let log = fs::read_to_string(&replica.log).expect("read the log");
         assert!(log.contains(hint) && replica.postmaster().is_some(), "{log}");
+        wait_for("the writer takes the volume back", PATIENCE, || {
+            let client = Client::connect(&cluster.server.uri(), postgres::NoTls);
+            client
+                .and_then(|mut client| client.batch_execute("SELECT txid_current()"))
+                .is_ok()
+        });
     }
     cluster.fail_over_to(fit);
     assert_eq!(consume(&mut cluster.connect()), "1");

@@ -15,7 +15,7 @@ use super::open_volume::open_volume;
 use super::report::{Report, Reporter};
 use super::stages::Stages;
 use super::take::{LocalCluster, take};
-use super::{AttachSettings, room, slots, warm};
+use super::{AttachSettings, last_lease, room, slots, warm};
 
 /// The child's main function. Returns its exit code.
 pub fn run(settings: &AttachSettings, pipe: File) -> i32 {
@@ -54,6 +54,7 @@ async fn open_as_writer(
 ) -> Result<()> {
     let mut cluster = look_at_cluster(settings, local_control)?;
     let layout = Layout::new(&settings.pgdata, &local_control.parsed.facts());
+    let last_lease = last_lease::keep(settings, reporter);
     let whole_since = warm::whole_since(&layout, reporter);
     stages.end("writing out");
     let identity = ComputeIdentity::load(&settings.pgdata).ok().flatten();
@@ -64,6 +65,7 @@ async fn open_as_writer(
         reporter.log(failure.message);
     }
     let held = take(settings, &cluster, reporter).await?;
+    drop(last_lease);
     stages.end("taking it");
     let ready = match held.taken {
         Taken::Ready(ready) => *ready,

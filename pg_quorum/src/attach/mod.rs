@@ -22,8 +22,10 @@
 mod child;
 mod control_file;
 mod import;
+mod last_lease;
 mod open_replica;
 mod open_volume;
+mod own_report;
 mod report;
 mod room;
 mod slots;
@@ -48,9 +50,10 @@ use crate::pg::listeners::SuspendedListeners;
 use crate::pg::{config, presence_file, server};
 use crate::shared::{self, LinkState, SegmentStatus};
 
+pub use own_report::own_report;
 pub use pgdata::{Failure, Layout};
 use report::Report;
-pub use takeovers::is_takeover_suspended;
+pub use takeovers::{has_takeover_failed, is_takeover_suspended};
 pub use warm::{pass_on_note, renew_note};
 
 /// How long one attempt of a crash restart waits for the nodes. Each attempt logs what it is waiting for.
@@ -91,10 +94,12 @@ pub struct AttachSettings {
     pub is_replica: bool,
     /// Whether this server becomes a replica if another compute has the volume.
     pub can_follow: bool,
+    /// Whether the link worker has ordered this attach to take the volume, whichever compute has had it last.
+    pub takes_over: bool,
 }
 
 impl AttachSettings {
-    fn current(occasion: Occasion, is_replica: bool) -> Result<AttachSettings> {
+    fn current(occasion: Occasion, takes_over: bool) -> Result<AttachSettings> {
         let tls = crate::settings::tls_files();
         Ok(AttachSettings {
             pgdata: server::data_directory(),
@@ -111,7 +116,8 @@ impl AttachSettings {
             max_replication_slots: config::get_number("max_replication_slots"),
             has_logical_wal: config::get("wal_level") == "logical",
             catalog_version: server::catalog_version(),
-            is_replica,
+            is_replica: !takes_over && pgdata::starts_as_replica(&server::data_directory()),
+            takes_over,
             can_follow: crate::settings::can_follow(),
         })
     }
@@ -134,11 +140,13 @@ fn attach_in_any_role(occasion: Occasion) -> Result<()> {
     let pgdata = server::data_directory();
     let mut takes_over = shared::take_takeover_order();
     loop {
-        let is_replica = !takes_over && pgdata::starts_as_replica(&pgdata);
-        let Err(failure) = try_attach(occasion, is_replica) else {
+        let settings = AttachSettings::current(occasion, takes_over)?;
+        let is_replica = settings.is_replica;
+        let may_be_replica = settings.can_follow || pgdata::starts_as_replica(&pgdata);
+        let Err(failure) = try_attach(settings) else {
             return Ok(());
         };
-        if std::mem::take(&mut takes_over) {
+        if std::mem::take(&mut takes_over) && may_be_replica {
             takeovers::note_failure();
             pgdata::become_replica(&pgdata).map_err(|error| Failure::new(error.to_string()))?;
         }
@@ -164,9 +172,8 @@ fn stop_requested() -> Failure {
     Failure::new("attaching to the volume was interrupted by a stop request")
 }
 
-fn try_attach(occasion: Occasion, is_replica: bool) -> Result<()> {
-    let settings = AttachSettings::current(occasion, is_replica)?;
-    let pgdata = settings.pgdata.clone();
+fn try_attach(settings: AttachSettings) -> Result<()> {
+    let (pgdata, is_replica) = (settings.pgdata.clone(), settings.is_replica);
     if is_replica {
         refuse_recovery_settings()?;
     }
@@ -231,9 +238,9 @@ fn adopt(pgdata: &Path, is_replica: bool) -> Result<()> {
     state.segments.publish(&members(&attachment));
     state.raise_read_floor(attachment.vdl);
     state.set_replica(is_replica);
-    state
-        .succession
-        .set_needs_lease(!is_replica && crate::settings::can_follow());
+    if !is_replica && crate::settings::can_follow() {
+        state.succession.set_needs_lease();
+    }
     state.set_link(LinkState::Starting);
     Ok(())
 }

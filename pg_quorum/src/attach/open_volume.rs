@@ -258,8 +258,11 @@ async fn append(
     });
     match tokio::time::timeout(patience, appender.wait_durable(record.end)).await {
         Ok(Ok(())) => Ok(()),
+        // The next attempt finds out from the nodes which compute has the volume.
         Ok(Err(fenced)) => Err(
-            Failure::new("another compute has taken the volume in the meantime").detail(fenced.to_string()),
+            Failure::new("another compute has taken the volume in the meantime")
+                .detail(fenced.to_string())
+                .until_nodes_answer(),
         ),
         Err(_) => {
             let nodes = appender.stats();

@@ -46,7 +46,11 @@ pub async fn take(
             compute: identity.compute,
             description: describe(settings),
         },
-        last_held_epoch: identity.last_held_epoch,
+        last_held_epoch: if settings.takes_over {
+            0
+        } else {
+            identity.last_held_epoch
+        },
         force: is_forced,
         expected_system_identifier: Some(cluster.system_identifier),
         files: match cluster.contents {
@@ -79,9 +83,11 @@ pub async fn take(
             config,
             taken,
         }),
-        Err(error @ (TakeError::OwnerAlive { .. } | TakeError::Superseded { .. }))
-            if settings.can_follow && cluster.contents == DirectoryContents::Cache =>
-        {
+        Err(
+            error @ (TakeError::OwnerAlive { .. }
+            | TakeError::Superseded { .. }
+            | TakeError::Contended { .. }),
+        ) if settings.can_follow && cluster.contents == DirectoryContents::Cache => {
             pgdata::become_replica(&settings.pgdata).map_err(|error| Failure::new(error.to_string()))?;
             Err(Failure {
                 hint: None,

@@ -28,3 +28,8 @@ pub fn note_failure() {
 pub fn is_takeover_suspended() -> bool {
     SUSPENDED_UNTIL.get().is_some_and(|end| Instant::now() < end)
 }
+
+/// Whether a takeover has failed since the server's start. Must be called on the main thread.
+pub fn has_takeover_failed() -> bool {
+    LAST_FAILURE.get().is_some()
+}

@@ -1,7 +1,6 @@
 //! The state of a standby's recovery and of its walreceiver. Nothing here takes more than a spinlock.
 
 use pgrx::pg_sys;
-use types::Lsn;
 
 /// The state of the process that receives the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,12 +32,6 @@ pub fn end_receiver() {
         // SAFETY: plain numbers. If the process has just ended, the signal goes nowhere.
         unsafe { libc::kill(pid, libc::SIGTERM) };
     }
-}
-
-/// Returns the end of the log that walreceivers have flushed.
-pub fn received_lsn() -> Lsn {
-    // SAFETY: reads shared memory; both results that are not wanted may be null.
-    Lsn(unsafe { pg_sys::GetWalRcvFlushRecPtr(std::ptr::null_mut(), std::ptr::null_mut()) })
 }
 
 /// Ends the startup process's pause between two attempts to get log.

@@ -45,8 +45,9 @@ impl SharedSuccession {
         self.needs_lease.load(Ordering::Acquire)
     }
 
-    pub fn set_needs_lease(&self, needs_lease: bool) {
-        self.needs_lease.store(needs_lease, Ordering::Release);
+    /// This lasts until the next attach, because a replica that is no longer listed may only be restarting.
+    pub fn set_needs_lease(&self) {
+        self.needs_lease.store(true, Ordering::Release);
     }
 
     /// Returns the time of [`lease_clock`] until which a write quorum has confirmed this writer's lease.

@@ -32,7 +32,7 @@ pub fn page_wakeup() -> Option<&'static EventFd> {
     PAGES.get()
 }
 
-/// Orders the next attach of this replica to take the volume.
+/// Orders the next attach to take the volume, unless its owner is alive.
 pub fn order_takeover() {
     if let Some(event) = TAKEOVER.get() {
         event.signal();

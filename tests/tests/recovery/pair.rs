@@ -27,6 +27,8 @@ impl Pair {
             .with("max_prepared_transactions", 10)
             .with("wal_receiver_status_interval", "1s")
             .with("wal_retrieve_retry_interval", "200ms")
+            // Some stories use the writer while it has no quorum.
+            .with("pg_quorum.stale_reads_timeout", 0)
             .and(settings);
         let mut cluster = Cluster::start_with(
             name,

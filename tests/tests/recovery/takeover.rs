@@ -5,7 +5,7 @@ use pg_quorum_tests::checks::check_everything;
 use pg_quorum_tests::replica::{catch_up, wait_until};
 use pg_quorum_tests::{sql, wait_for};
 
-use crate::pair::{PATIENCE, Pair, SUBTRANSACTIONS, assert_contains, follow, start};
+use crate::pair::{PATIENCE, Pair, SUBTRANSACTIONS, assert_contains, start};
 
 /// 004, 009, 012, 025
 #[test]
@@ -26,7 +26,6 @@ fn prepared_transactions_and_other_replicas_outlast_takeovers() {
         sql::execute(&mut unfinished, &format!("BEGIN; {SUBTRANSACTIONS}"));
         assert_eq!(pair.read(rows), before);
         pair.fail_over(mode);
-        follow(&bystander, &pair.cluster.server);
         catch_up(&mut pair.cluster.connect(), &mut reader);
         assert_eq!(
             [

@@ -27,6 +27,10 @@ impl SegmentMachine {
         } else if may_write && context.epoch == self.meta.promised {
             self.lease.set_length(lease, now);
             self.registry.list(report, may_write, now);
+            return Ok(Outlook {
+                lease_remaining: self.lease.guaranteed(now),
+                ..self.outlook(now)
+            });
         }
         Ok(self.outlook(now))
     }

@@ -58,6 +58,11 @@ impl Lease {
         self.is_returned
     }
 
+    /// Returns how long the lease lasts even if the node restarts, and forgets the owner's length.
+    pub fn guaranteed(&self, now: Monotonic) -> Duration {
+        self.remaining(now).min(self.initial_length)
+    }
+
     /// Returns how long the owner still counts as alive.
     pub fn remaining(&self, now: Monotonic) -> Duration {
         now.until(self.end)

@@ -37,17 +37,18 @@ pub enum Decision {
 #[derive(Clone, Debug)]
 pub struct Candidate {
     compute: ComputeId,
-    has_seen_lease: bool,
+    expects_writer: bool,
     vacant_since: Option<Monotonic>,
     ordered_until: Option<Monotonic>,
     claimed_since: Option<Monotonic>,
 }
 
 impl Candidate {
-    pub fn new(compute: ComputeId) -> Candidate {
+    /// `expects_writer` tells whether an earlier run of this replica has already found that the volume should have a writer.
+    pub fn new(compute: ComputeId, expects_writer: bool) -> Candidate {
         Candidate {
             compute,
-            has_seen_lease: false,
+            expects_writer,
             vacant_since: None,
             ordered_until: None,
             claimed_since: None,
@@ -80,7 +81,7 @@ impl Candidate {
     }
 
     fn observe(&mut self, outlooks: &Outlooks, now: Monotonic) {
-        self.has_seen_lease |=
+        self.expects_writer |=
             outlooks.is_write_quorum(now, |witness| !witness.outlook.lease_remaining.is_zero());
         let is_vacant = outlooks.is_write_quorum(now, |witness| {
             witness.outlook.lease_remaining.is_zero()
@@ -130,10 +131,12 @@ impl Candidate {
         let Some(own) = own.filter(|own| own.priority > 0) else {
             return false;
         };
-        let is_stopped = outlooks
+        // A segment may have missed the stop, or the start after it.
+        let owners = outlooks
             .fresh(now)
-            .any(|witness| witness.outlook.is_owner_stopped);
-        let grace = match (is_stopped, self.has_seen_lease) {
+            .map(|witness| (witness.outlook.promised, witness.outlook.is_owner_stopped));
+        let is_stopped = owners.max().is_some_and(|(_, is_stopped)| is_stopped);
+        let grace = match (is_stopped, self.expects_writer) {
             (false, _) => Duration::ZERO,
             (true, true) => RESTART_GRACE,
             // This replica was started to read a volume whose writer is stopped on purpose.

@@ -18,7 +18,8 @@ const DRIFT_DIVISOR: u32 = 20;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outlook {
     pub promised: Epoch,
-    /// The rest of the lease that the promised epoch's owner has.
+    /// The rest of the lease that the promised epoch's owner has. That owner itself gets only the part that a restart of the
+    /// node cannot shorten.
     pub lease_remaining: Duration,
     /// Whether that owner has stopped cleanly.
     pub is_owner_stopped: bool,

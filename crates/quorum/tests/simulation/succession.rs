@@ -129,7 +129,7 @@ impl Server {
 
     fn replica(report: &ServerReport, sleeps_until: usize) -> Server {
         Server::new(
-            Role::Replica(Candidate::new(report.compute)),
+            Role::Replica(Candidate::new(report.compute, false)),
             report,
             sleeps_until,
         )
@@ -400,4 +400,15 @@ fn succession_leaves_the_volume_to_a_writer_that_comes_back_with_the_network() {
     world.cuts.clear();
     world.run(10_000);
     assert_eq!((world.writer(), world.takers.len()), (Some(0), 0));
+}
+
+#[test]
+fn a_writer_relies_on_no_more_of_its_lease_than_a_restarted_node_grants() {
+    let mut world = World::new(1, &[(1, 0)]);
+    let (epoch, lease) = (world.latest_epoch, Duration::from_secs(60));
+    world.servers[0].role = Role::Writer { epoch, lease };
+    world.run(1000);
+    let relied_on = world.servers[0].outlooks.lease_end(epoch).expect("a lease");
+    assert!((clock(world.now + 4000)..clock(world.now + 5000)).contains(&relied_on));
+    assert!(world.nodes[0].lease_remaining(clock(world.now)) > Duration::from_secs(59));
 }

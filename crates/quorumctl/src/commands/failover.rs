@@ -16,7 +16,7 @@ use crate::output::{print_json, print_text};
 
 /// How often to check whether the replica has become the writer.
 const POLL: Duration = Duration::from_millis(50);
-/// How long a server that has just started may take to announce itself.
+/// How long a server that has just started may take to be listed, and a writer that has just died may stay listed.
 const LISTING_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a replica may run without a claim before its order counts as not carried out.
 const CLAIM_PATIENCE: Duration = Duration::from_secs(5);
@@ -73,7 +73,8 @@ async fn hand_over(invocation: &Invocation<'_>, name: &str, timeout: Duration) -
     let began = Instant::now();
     let mut server = loop {
         match find(&list.servers().await?, name) {
-            Err(_) if began.elapsed() < LISTING_PATIENCE => tokio::time::sleep(POLL).await,
+            Ok(server) if server.is_replica() => break server.clone(),
+            _ if began.elapsed() < LISTING_PATIENCE => tokio::time::sleep(POLL).await,
             found => break found?.clone(),
         }
     };
@@ -122,7 +123,8 @@ async fn wait_until_writer(list: &ServerList, replica: &ServerReport) -> Result<
     let mut last_progress = Instant::now();
     loop {
         tokio::time::sleep(POLL).await;
-        let mut servers = list.servers().await?.into_iter();
+        // The order is on its way, so a lack of nodes only means that there is no news.
+        let mut servers = list.servers().await.unwrap_or_default().into_iter();
         match servers.find(|server| server.compute == replica.compute) {
             Some(server) if !server.is_replica() => return Ok(server),
             Some(server) if server.claim.is_none() => {}

@@ -11,9 +11,9 @@ use tokio::sync::watch;
 use types::ComputeId;
 
 use super::lag::Backlog;
-use super::own_report::own_report;
 use super::role;
 use super::upstream::Upstream;
+use crate::attach::own_report;
 use crate::pg::standby::{self, Receiver};
 use crate::pg::{server, worker};
 use crate::shared::SharedState;
@@ -24,6 +24,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// How long redo may stand before the start of the writer's epoch, for lack of log. A writer has no log from before that,
 /// and `restore_command` may be missing.
 const STRANDED_PATIENCE: Duration = Duration::from_secs(10);
+/// How many walreceivers must have been started in vain. Redo that waits for a query starts none.
+const STRANDED_ATTEMPTS: u32 = 3;
 
 pub struct Candidacy {
     state: &'static SharedState,
@@ -65,7 +67,7 @@ impl Candidacy {
             holds,
             writer_epoch: watch::Sender::new(attachment.epoch.number),
             announcer: Announcer::start(&attachment, announcement(&report), transport)?,
-            candidate: Candidate::new(compute),
+            candidate: Candidate::new(compute, attach::has_takeover_failed()),
             upstream: Upstream::new(attachment.epoch.number),
             backlog: Backlog::default(),
             report,
@@ -140,7 +142,7 @@ impl Candidacy {
         let read_point = self.state.vdl();
         let is_stranded = read_point == self.report.read_point
             && read_point < self.epochs.borrow().start_lsn()
-            && standby::received_lsn() <= self.epochs.borrow().start_lsn()
+            && self.state.succession.connection_attempts() >= STRANDED_ATTEMPTS
             && !standby::is_paused();
         self.stranded_since = is_stranded.then(|| self.stranded_since.unwrap_or_else(Instant::now));
         if self

@@ -15,7 +15,7 @@ use types::Lsn;
 use super::lease::LeaseKeeper;
 use super::role;
 use crate::pg::{server, wal};
-use crate::shared::SharedState;
+use crate::shared::{self, SharedState};
 
 /// How often to check the progress.
 pub const POLL: Duration = Duration::from_millis(2);
@@ -23,7 +23,8 @@ pub const POLL: Duration = Duration::from_millis(2);
 const SESSIONS_PATIENCE: Duration = Duration::from_millis(500);
 /// How long to wait in all before giving the lease up.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
-/// How often to check whether the successor has the volume.
+/// How long to wait in all for the successor to have the volume, and how often to check.
+const SUCCESSOR_PATIENCE: Duration = Duration::from_secs(15);
 const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
 
 /// A handover in progress. It is never taken back.
@@ -83,8 +84,9 @@ impl Handover {
             }
             let has_claim =
                 |server: &ServerReport| server.compute == self.successor.compute && server.claim.is_some();
-            if !servers.iter().any(has_claim) {
-                // The attach finds out whether the volume is still free.
+            if !servers.iter().any(has_claim) || self.began.elapsed() >= SUCCESSOR_PATIENCE {
+                // The successor may have failed after starting an epoch. If it is only slow, its lease protects it.
+                shared::order_takeover();
                 role::attach_again(
                     state,
                     &format!("\"{}\" has not become the writer in time", self.successor.name),

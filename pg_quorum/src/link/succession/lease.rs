@@ -9,7 +9,7 @@ use client::{Announcer, Attachment, Transport, lease_clock};
 use quorum::succession::{Announcement, Outlooks, ServerReport, ServerState};
 use tokio::sync::watch;
 
-use super::own_report::own_report;
+use crate::attach::own_report;
 use crate::pg::{server, worker};
 use crate::settings;
 use crate::shared::SharedState;
@@ -19,7 +19,7 @@ const HANG_PATIENCE: Duration = Duration::from_secs(20);
 /// How long to sleep at most.
 const TICK: Duration = Duration::from_millis(400);
 /// The lease for the shutdown checkpoint, which is written after the link worker has left.
-const SHUTDOWN_LEASE: Duration = Duration::from_secs(30);
+const SHUTDOWN_LEASE: Duration = Duration::from_secs(15);
 /// How long to wait for its confirmation, and how often to check.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_millis(500);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(2);
@@ -106,7 +106,7 @@ impl LeaseKeeper {
         self.terms
             .send_modify(|terms| terms.length = terms.length.max(SHUTDOWN_LEASE));
         let began = Instant::now();
-        while lease_clock().until(shared.lease_end()) < SHUTDOWN_LEASE / 2
+        while lease_clock().until(shared.lease_end()) <= settings::lease()
             && began.elapsed() < SHUTDOWN_PATIENCE
         {
             tokio::time::sleep(SHUTDOWN_POLL).await;
@@ -172,10 +172,7 @@ impl LeaseThread {
                 .iter()
                 .any(|server| server.compute != self.report.compute && server.is_replica())
         {
-            shared.set_needs_lease(true);
-        } else if outlooks.has_quorum(now) && now < lease_end {
-            // Otherwise, a replica that is no longer listed may be the writer by now.
-            shared.set_needs_lease(false);
+            shared.set_needs_lease();
         }
         self.successor
             .send_replace(outlooks.planned_successor(self.report.compute, now));

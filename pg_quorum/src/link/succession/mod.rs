@@ -11,6 +11,5 @@ pub mod candidacy;
 pub mod handover;
 mod lag;
 pub mod lease;
-mod own_report;
 pub mod role;
 mod upstream;
