@@ -2,9 +2,25 @@
 
 use std::time::Duration;
 
-use postgres::Client;
+use deployment::Server;
+use postgres::{Client, NoTls};
 
 use crate::{sql, wait_for};
+
+const CONFLICT: &str = "conflict with recovery";
+
+/// Connects to a replica. Even the start of a session can be in the way of redo.
+pub fn connect(replica: &Server) -> Client {
+    loop {
+        match Client::connect(&replica.uri(), NoTls) {
+            Ok(client) => return client,
+            Err(error) => {
+                let (message, log) = (sql::message(&error), replica.log.display());
+                assert!(message.contains(CONFLICT), "cannot connect: {message}; see {log}");
+            }
+        }
+    }
+}
 
 /// Waits until the replica has replayed everything that the writer has logged. This commits a transaction on the writer,
 /// which flushes the log.
@@ -30,7 +46,7 @@ pub fn wait_until(client: &mut Client, query: &str) {
 /// Checks that a statement was canceled because it was in the way of redo.
 pub fn assert_is_conflict(error: &postgres::Error) {
     let message = sql::message(error);
-    assert!(message.contains("conflict with recovery"), "{message}");
+    assert!(message.contains(CONFLICT), "{message}");
 }
 
 /// Returns checksums of all tables of the schema `public`.

@@ -63,7 +63,7 @@ impl Pair {
     }
 
     pub fn reader(&self) -> Client {
-        sql::connect(&self.replica.uri())
+        replica::connect(&self.replica)
     }
 
     pub fn catch_up(&self) {

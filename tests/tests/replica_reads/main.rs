@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use deployment::{Server, Settings, ShutdownMode};
 use parking_lot::Mutex;
 use pg_quorum_tests::cluster::{Cluster, Plan};
-use pg_quorum_tests::replica::{assert_is_conflict, catch_up, content};
+use pg_quorum_tests::replica::{assert_is_conflict, catch_up, connect, content};
 use pg_quorum_tests::{is_full, sql};
 use postgres::Client;
 
@@ -103,7 +103,7 @@ fn run(load: &Load) {
     sql::execute(&mut writer, "SELECT pg_reload_conf()");
     for replica in [&staying, &restarting] {
         replica.start().expect("start a replica");
-        catch_up(&mut writer, &mut sql::connect(&replica.uri()));
+        catch_up(&mut writer, &mut connect(replica));
     }
     std::thread::scope(|scope| {
         let threads = [
@@ -133,7 +133,7 @@ fn run(load: &Load) {
         run.missing_events()
     );
     for replica in [&staying, &restarting] {
-        let mut reader = sql::connect(&replica.uri());
+        let mut reader = connect(replica);
         catch_up(&mut writer, &mut reader);
         assert_eq!(content(&mut reader), content(&mut writer));
         let log = std::fs::read_to_string(&replica.log).expect("read the replica's log");
@@ -295,16 +295,6 @@ impl Run<'_> {
                 return;
             }
             sleep(READ_PAUSE);
-        }
-    }
-}
-
-/// Connects to a replica. Even the start of a session can be in the way of redo.
-fn connect(replica: &Server) -> Client {
-    loop {
-        match Client::connect(&replica.uri(), postgres::NoTls) {
-            Ok(client) => return client,
-            Err(error) => assert_is_conflict(&error),
         }
     }
 }
