@@ -197,6 +197,13 @@ fn a_standby_without_the_extension_follows_the_volume() {
     let worker = cluster.worker("pg_quorum free space");
     kill(worker, Signal::STOP);
     sql::execute(&mut client, "CREATE TABLESPACE newest LOCATION ''");
+    let created = sql::value(&mut client, "SELECT pg_current_wal_flush_lsn() - '0/0'");
+    let created: u64 = created.parse().expect("a number");
+    wait_for(
+        "the nodes know that it is durable",
+        Duration::from_secs(60),
+        || cluster.status().iter().all(|node| node.vdl >= created),
+    );
     let said = try_export(&flags).expect_err("the tablespace is new");
     assert!(said.contains("run CHECKPOINT on the volume's server"), "{said}");
     kill(worker, Signal::CONT);
