@@ -19,6 +19,9 @@ use crate::shared::{self, SharedState};
 
 /// How often to check the progress.
 pub const POLL: Duration = Duration::from_millis(2);
+/// How long to let statements finish before their sessions are ended. A session that is ended during its commit cannot tell its
+/// client the outcome.
+const STATEMENTS_GRACE: Duration = Duration::from_millis(100);
 /// How long to wait for sessions to end. Those that are left get no more acknowledgements.
 const SESSIONS_PATIENCE: Duration = Duration::from_millis(500);
 /// How long to wait in all before giving the lease up.
@@ -32,8 +35,8 @@ pub struct Handover {
     state: &'static SharedState,
     successor: ServerReport,
     began: Instant,
-    /// The processes of the sessions that have been asked to end.
-    sessions: Vec<i32>,
+    /// The processes of the sessions, once they have been asked to end.
+    sessions: Option<Vec<i32>>,
     /// The end of the sessions' WAL, once they have ended.
     log_end: Option<Lsn>,
 }
@@ -44,18 +47,23 @@ impl Handover {
             "pg_quorum: this server hands the volume over to \"{}\"",
             successor.name
         );
+        state.succession.set_changing_role();
         Handover {
             state,
             successor,
             began: Instant::now(),
-            sessions: role::end_sessions(state),
+            sessions: None,
             log_end: None,
         }
     }
 
     /// Whether it is time to give the lease up. Until then, the caller ships WAL.
     pub fn is_drained(&mut self) -> bool {
-        if self.began.elapsed() < SESSIONS_PATIENCE && server::is_any_client_left(&self.sessions) {
+        if self.began.elapsed() < STATEMENTS_GRACE {
+            return false;
+        }
+        let sessions = self.sessions.get_or_insert_with(server::terminate_clients);
+        if self.began.elapsed() < SESSIONS_PATIENCE && server::is_any_client_left(sessions) {
             return false;
         }
         let log_end = *self.log_end.get_or_insert_with(wal::inserted_end);

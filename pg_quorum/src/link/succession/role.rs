@@ -11,12 +11,6 @@ use crate::shared::{self, LinkState, SharedState};
 const SESSIONS_PATIENCE: Duration = Duration::from_millis(50);
 const SESSIONS_POLL: Duration = Duration::from_millis(1);
 
-/// Refuses new sessions, and asks those of clients to end. Returns their processes.
-pub fn end_sessions(state: &SharedState) -> Vec<i32> {
-    state.succession.set_changing_role();
-    server::terminate_clients()
-}
-
 /// Restarts this replica as the writer. If it does not get the volume, it is a replica again.
 pub fn take_over(state: &SharedState, reason: &str) -> ! {
     pgrx::log!("pg_quorum: {reason}; this replica restarts its processes to become the writer");
@@ -56,7 +50,8 @@ pub fn step_down(state: &SharedState, reason: &str) -> ! {
 }
 
 fn restart(state: &SharedState) -> ! {
-    let (sessions, began) = (end_sessions(state), Instant::now());
+    state.succession.set_changing_role();
+    let (sessions, began) = (server::terminate_clients(), Instant::now());
     while server::is_any_client_left(&sessions) && began.elapsed() < SESSIONS_PATIENCE {
         std::thread::sleep(SESSIONS_POLL);
     }
