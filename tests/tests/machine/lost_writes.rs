@@ -222,6 +222,12 @@ fn a_server_starts_on_a_disk_that_its_cache_has_filled() {
             sql::value(&mut client, "SELECT count(query) FROM pg_stat_statements"),
             "0"
         );
+        // The cache has shrunk to almost nothing. Unless it grows again, the next round has no pages that could make room.
+        disk.free();
+        wait_for("the cache has the table again", Duration::from_secs(60), || {
+            sql::value(&mut client, "SELECT quorum.prewarm('t')");
+            sql::value(&mut client, "SELECT cached > 150 << 20 FROM quorum.cache") == "t"
+        });
     }
 
     // The presence table of a removed data directory is deleted when any server starts next.
