@@ -4,8 +4,8 @@
 //!  refuse new work ─▶ end the sessions ─▶ all their WAL is durable ─▶ give the lease up ─▶ wait for the successor
 //! ```
 //!
-//! Commits in flight complete, and so do those that did not wait (`synchronous_commit = off`). The writer does not ask for
-//! the volume again while the successor's claim lasts, so a slow successor does not lose it to its predecessor.
+//! Commits in flight complete, and so do those that did not wait (`synchronous_commit = off`). Each wait has a limit. If no
+//! successor appears, the writer asks for the volume again, without force.
 
 use std::time::{Duration, Instant};
 
