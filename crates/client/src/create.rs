@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use proto::v1;
 use quorum::segment::{CreateRequest, SegmentState};
-use types::{Membership, ProtectionGroup, SegmentMember, VolumeId};
+use types::{Membership, SegmentMember, VolumeId, Way};
 
 use crate::channel::NodeClient;
 use crate::error::within;
@@ -60,7 +60,6 @@ pub async fn create_volume(
     let answers = join_all(nodes.iter().zip(&membership.members).map(|(node, member)| {
         let request = CreateRequest {
             volume,
-            protection_group: ProtectionGroup(0),
             system_identifier,
             membership: membership.clone(),
             segment: member.segment,
@@ -134,6 +133,7 @@ fn member(report: &NodeReport, status: &NodeStatus) -> SegmentMember {
         node: status.node.clone(),
         az: status.az.clone(),
         address: report.address.clone(),
+        way: Way::Stays,
     }
 }
 

@@ -356,7 +356,7 @@ async fn start(
     Ok(ReadyVolume {
         attachment: Attachment {
             volume: roster.volume,
-            membership: roster.reachable_membership(),
+            membership: takeover.membership(),
             epoch: takeover.epoch(),
             history: takeover.history().cloned().unwrap_or_default(),
             facts,

@@ -1,4 +1,4 @@
-//! Promise, Start and the peers' addresses for one segment. Taking a volume sends them to six segments at the same
+//! Promise, Start and the membership for one segment. Taking a volume sends them to six segments at the same
 //! time, and the appender to a segment that was away when its epoch began.
 
 use proto::convert::promise_outcome;
@@ -40,20 +40,20 @@ pub(crate) async fn start(
     }
 }
 
-/// Sends the segment the addresses at which the members were found. Returns the membership that the segment knows
+/// Sends the segment the membership, with the addresses at which the members were found. Returns the membership that the segment knows
 /// afterwards.
-pub(crate) async fn renew_addresses(
+pub(crate) async fn change_membership(
     node: &NodeClient,
     context: RequestContext,
     membership: &Membership,
     timeouts: &Timeouts,
 ) -> Result<Membership, CallError> {
     let patience = timeouts.connect + timeouts.request;
-    let request = v1::RenewAddressesRequest {
+    let request = v1::ChangeMembershipRequest {
         context: Some(context.into()),
         membership: Some(membership.clone().into()),
     };
-    let reply = within(patience, node.segment().renew_addresses(request)).await?;
+    let reply = within(patience, node.segment().change_membership(request)).await?;
     if let Some(refused) = reply.refused {
         return Err(CallError::refusal(refused));
     }
@@ -81,6 +81,7 @@ pub(crate) async fn join(
         context,
         history: attachment.history.clone(),
         base: attachment.base,
+        membership: attachment.membership.clone(),
     };
     start(node, started, timeouts).await
 }

@@ -6,7 +6,7 @@
 //! * [`writer`]: how a writer takes a volume: promises, the choice of the log, starts
 //! * [`succession`]: which replica becomes the writer, and when
 //! * [`slots`]: which version of the volume's replication slots counts
-//! * [`watermark`]: what is durable: SCL, PGCL, VCL, VDL
+//! * [`watermark`]: what is durable: SCL and VDL
 //!
 //! Time comes in as [`Monotonic`]; randomness (a writer's UUID) and addresses come from the caller.
 

@@ -43,7 +43,9 @@ impl QuorumSet {
 
     /// Returns the quorums of a membership.
     pub fn of(membership: &Membership) -> QuorumSet {
-        QuorumSet::new(membership.members.iter().map(|member| member.segment))
+        let old = membership.old_set().map(|member| member.segment).collect();
+        let new = membership.new_set().map(|member| member.segment).collect();
+        QuorumSet::joint([old, new])
     }
 
     /// Returns joint quorums, which must contain a quorum of each set.
@@ -56,6 +58,7 @@ impl QuorumSet {
             set.sort_unstable();
             set.dedup();
         }
+        sets.dedup();
         assert!(
             !sets.is_empty() && sets.iter().all(|set| !set.is_empty()),
             "a quorum of no members"
@@ -122,7 +125,7 @@ impl QuorumSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::NodeName;
+    use types::{NodeName, Way};
     use uuid::Uuid;
 
     fn segment(name: char) -> SegmentId {
@@ -145,6 +148,7 @@ mod tests {
                 node: NodeName(name.into()),
                 az: AzName(zone.into()),
                 address: String::new(),
+                way: Way::Stays,
             };
             let members: Vec<SegmentMember> = ('a'..).zip(zones.chars()).map(member).collect();
             let quorum = QuorumSet::new(members.iter().map(|member| member.segment));

@@ -3,13 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use types::{Epoch, Owner, ProtectionGroup, SegmentId, VolumeId};
+use types::{Epoch, Owner, SegmentId, VolumeId};
 
 /// The part of every request that identifies its sender's epoch and its target segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestContext {
     pub volume: VolumeId,
-    pub protection_group: ProtectionGroup,
     /// The requester's epoch, or [`Epoch::NONE`] where none is needed.
     pub epoch: Epoch,
     pub membership_version: u64,
@@ -28,7 +27,7 @@ pub enum Refusal {
     Superseded,
     /// The node does not keep the target segment. Final.
     NotMember,
-    /// The segment's membership differs from the requester's.
+    /// The segment knows a higher membership than the requester, or the requester's is invalid.
     Membership,
     /// The segment is damaged and does not vote.
     Damaged,

@@ -1,8 +1,8 @@
 //! Watermarks: how much of the log the writer knows to be durable.
 //!
 //! ```text
-//!  PGMRPL <= VDL <= VCL = PGCL <= max SCL      (one protection group)
-//! ───┴────────┴──────┴─────────────┴──────────────────────────▶ LSN
+//!  PGMRPL <= VDL <=           max SCL
+//! ───┴────────┴────────────────────┴──────────────────────────▶ LSN
 //!    oldest   newest commit        some segment has
 //!    read     that may be          every record below
 //!    point    acknowledged
@@ -27,14 +27,12 @@ pub struct SegmentReport {
     pub started: Epoch,
 }
 
-/// The watermarks of one epoch's writer over one protection group.
+/// The watermarks of one epoch's writer.
 #[derive(Clone, Debug)]
 pub struct Watermarks {
     epoch: Epoch,
     quorum: QuorumSet,
     scl: BTreeMap<SegmentId, Lsn>,
-    pgcl: Lsn,
-    vcl: Lsn,
     vdl: Lsn,
     pgmrpl: Lsn,
 }
@@ -47,8 +45,6 @@ impl Watermarks {
             epoch,
             quorum,
             scl: BTreeMap::new(),
-            pgcl: Lsn::INVALID,
-            vcl: Lsn::INVALID,
             vdl: Lsn::INVALID,
             pgmrpl: Lsn::INVALID,
         }
@@ -68,15 +64,27 @@ impl Watermarks {
             return None;
         }
         *known = report.scl;
+        self.advance()
+    }
+
+    /// Counts under `quorum` from now on. Returns the new VDL if that advanced it. The VDL stays even if a new set does not
+    /// hold it yet.
+    pub fn set_quorum(&mut self, quorum: QuorumSet) -> Option<Lsn> {
+        self.quorum = quorum;
+        self.advance()
+    }
+
+    pub fn quorum(&self) -> &QuorumSet {
+        &self.quorum
+    }
+
+    fn advance(&mut self) -> Option<Lsn> {
         let scl = &self.scl;
-        self.pgcl = self
+        let complete = self
             .quorum
             .write_complete(|member| scl.get(&member).copied().unwrap_or_default());
-        // There is only one protection group, so what is complete there is complete in the volume. SCLs are ends of
-        // records, so the highest record end at or below the VCL is the VCL itself.
-        self.vcl = self.pgcl;
         let before = self.vdl;
-        self.vdl = self.vdl.max(self.vcl);
+        self.vdl = self.vdl.max(complete);
         self.check_order();
         (self.vdl > before).then_some(self.vdl)
     }
@@ -90,15 +98,14 @@ impl Watermarks {
     /// Stops the process if the watermarks are out of order, rather than acknowledging what is not durable.
     ///
     /// # Panics
-    /// Unless `PGMRPL <= VDL <= VCL <= max SCL`.
+    /// Unless `PGMRPL <= VDL <= max SCL`.
     pub fn check_order(&self) {
         let highest_scl = self.scl.values().copied().max().unwrap_or_default();
         assert!(
-            self.pgmrpl <= self.vdl && self.vdl <= self.vcl && self.vcl <= highest_scl,
-            "watermarks out of order: PGMRPL {} <= VDL {} <= VCL {} <= max SCL {highest_scl}",
+            self.pgmrpl <= self.vdl && self.vdl <= highest_scl,
+            "watermarks out of order: PGMRPL {} <= VDL {} <= max SCL {highest_scl}",
             self.pgmrpl,
             self.vdl,
-            self.vcl,
         );
     }
 
@@ -109,14 +116,6 @@ impl Watermarks {
     /// Returns the highest SCL that `segment` reported under this epoch, or [`Lsn::INVALID`] if there is none.
     pub fn scl(&self, segment: SegmentId) -> Lsn {
         self.scl.get(&segment).copied().unwrap_or_default()
-    }
-
-    pub fn pgcl(&self) -> Lsn {
-        self.pgcl
-    }
-
-    pub fn vcl(&self) -> Lsn {
-        self.vcl
     }
 
     pub fn vdl(&self) -> Lsn {
@@ -162,7 +161,6 @@ mod tests {
         assert_eq!(marks.report(segment(4), at(80)), None);
         assert_eq!(marks.report(segment(5), at(70)), Some(Lsn(70)));
         assert_eq!(marks.report(segment(5), at(95)), Some(Lsn(80)));
-        assert_eq!((marks.pgcl(), marks.vcl()), (Lsn(80), Lsn(80)));
     }
 
     #[test]
@@ -185,6 +183,21 @@ mod tests {
             assert_eq!(marks.report(segment(index), not_started), None);
         }
         assert_eq!(marks.vdl(), Lsn::INVALID);
+    }
+
+    #[test]
+    fn the_vdl_stays_when_a_set_is_added() {
+        let mut marks = watermarks();
+        for index in 0..4 {
+            marks.report(segment(index), at(100));
+        }
+        let joint = QuorumSet::joint([0..6, 1..7].map(|set| set.map(segment).collect()));
+        assert_eq!(marks.set_quorum(joint), None);
+        for index in 0..4 {
+            assert_eq!(marks.report(segment(index), at(200)), None);
+        }
+        assert_eq!(marks.vdl(), Lsn(100));
+        assert_eq!(marks.report(segment(6), at(150)), Some(Lsn(150)));
     }
 
     #[test]

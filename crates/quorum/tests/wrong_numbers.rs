@@ -10,7 +10,7 @@ use quorum::writer::choose_log;
 use quorum::{Monotonic, Refusal, Refused, RequestContext};
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    ProtectionGroup, SegmentId, SegmentMember, VolumeId,
+    SegmentId, SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -55,7 +55,6 @@ impl Segment {
     fn context(&self, number: u64) -> RequestContext {
         RequestContext {
             volume: VOLUME,
-            protection_group: ProtectionGroup(0),
             epoch: epoch(number),
             membership_version: 1,
             segment: self.id,
@@ -88,6 +87,7 @@ fn six_segments() -> Vec<Segment> {
         node: NodeName(format!("node-{index}")),
         az: AzName("az1".into()),
         address: String::new(),
+        way: Way::Stays,
     };
     let membership = Membership::first((1..=6).map(member).collect());
     let segment = |index| {
@@ -98,7 +98,6 @@ fn six_segments() -> Vec<Segment> {
         };
         let create = CreateRequest {
             volume: VOLUME,
-            protection_group: ProtectionGroup(0),
             system_identifier: FACTS.system_identifier,
             membership: membership.clone(),
             segment: segment.id,
@@ -112,6 +111,14 @@ fn six_segments() -> Vec<Segment> {
             .complete_import(&context, BASE, FACTS, NOW)
             .unwrap();
         let start = StartRequest {
+            membership: segment
+                .machine
+                .meta()
+                .assignment
+                .as_ref()
+                .unwrap()
+                .membership
+                .stamped(context.epoch),
             context,
             history: first_history(),
             base: BASE,

@@ -8,15 +8,15 @@ mod content;
 mod epoch;
 mod identity;
 mod lsn;
+mod membership;
 mod page;
 
 pub use cluster::{Base, ClusterFacts, VolumeControl, is_wal_segment_size};
 pub use content::ContentItem;
 pub use epoch::{Epoch, History, HistoryEntry, HistoryError, HistoryRest};
-pub use identity::{
-    AzName, ComputeId, Membership, NodeName, Owner, ProtectionGroup, SegmentId, SegmentMember, VolumeId,
-};
+pub use identity::{AzName, ComputeId, NodeName, Owner, SegmentId, VolumeId};
 pub use lsn::{Lsn, ParseLsnError};
+pub use membership::{Membership, SegmentMember, Way};
 pub use page::{
     BLOCK_SIZE, DatabaseKey, ForkNumber, PAGE_KEY_BYTES, PageKey, RelFileNode, RelFork, SlruKind,
 };

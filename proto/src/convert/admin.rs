@@ -1,7 +1,7 @@
 //! Conversions for `admin.proto`.
 
 use quorum::segment::CreateRequest;
-use types::{ProtectionGroup, SegmentId, VolumeId};
+use types::{SegmentId, VolumeId};
 
 use super::{WireError, uuid_from_wire, uuid_to_wire};
 use crate::v1;
@@ -11,7 +11,6 @@ impl TryFrom<v1::CreateVolumeRequest> for CreateRequest {
     fn try_from(wire: v1::CreateVolumeRequest) -> Result<CreateRequest, WireError> {
         Ok(CreateRequest {
             volume: VolumeId(uuid_from_wire(&wire.volume, "the volume")?),
-            protection_group: ProtectionGroup(0),
             system_identifier: wire.system_identifier,
             membership: wire
                 .membership
@@ -23,7 +22,6 @@ impl TryFrom<v1::CreateVolumeRequest> for CreateRequest {
 }
 
 impl From<CreateRequest> for v1::CreateVolumeRequest {
-    /// Leaves out the protection group, since a volume has only one.
     fn from(request: CreateRequest) -> v1::CreateVolumeRequest {
         v1::CreateVolumeRequest {
             volume: uuid_to_wire(request.volume.0),

@@ -4,8 +4,7 @@ use bytes::Bytes;
 use quorum::RequestContext;
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, ForkNumber, History, HistoryEntry, Lsn, Membership,
-    NodeName, Owner, ProtectionGroup, RelFileNode, RelFork, SegmentId, SegmentMember, VolumeId,
-    is_wal_segment_size,
+    NodeName, Owner, RelFileNode, RelFork, SegmentId, SegmentMember, VolumeId, Way, is_wal_segment_size,
 };
 use uuid::Uuid;
 
@@ -96,7 +95,6 @@ impl TryFrom<v1::Context> for RequestContext {
     fn try_from(wire: v1::Context) -> Result<RequestContext, WireError> {
         Ok(RequestContext {
             volume: VolumeId(uuid_from_wire(&wire.volume, "the context's volume")?),
-            protection_group: ProtectionGroup(wire.protection_group),
             epoch: optional_epoch(wire.epoch)?,
             membership_version: wire.membership_version,
             segment: SegmentId(uuid_from_wire(&wire.segment, "the context's segment")?),
@@ -108,7 +106,6 @@ impl From<RequestContext> for v1::Context {
     fn from(context: RequestContext) -> v1::Context {
         v1::Context {
             volume: uuid_to_wire(context.volume.0),
-            protection_group: context.protection_group.0,
             epoch: context.epoch.is_some().then(|| context.epoch.into()),
             membership_version: context.membership_version,
             segment: uuid_to_wire(context.segment.0),
@@ -144,14 +141,25 @@ impl TryFrom<v1::Membership> for Membership {
                 node: NodeName(member.node),
                 az: AzName(member.az),
                 address: member.address,
+                way: match v1::Way::try_from(member.way) {
+                    Ok(v1::Way::Stays) => Way::Stays,
+                    Ok(v1::Way::Leaves) => Way::Leaves,
+                    Ok(v1::Way::Joins) => Way::Joins,
+                    Err(_) => return Err(WireError::Missing("a member's way")),
+                },
             })
         };
         let members: Result<Vec<SegmentMember>, WireError> = wire.members.into_iter().map(member).collect();
-        Ok(Membership {
+        let membership = Membership {
+            stamp: optional_epoch(wire.stamp)?,
             version: wire.version,
             address_revision: wire.address_revision,
             members: members?,
-        })
+        };
+        if membership.is_joint() && membership.old_set().zip(membership.new_set()).next().is_none() {
+            return Err(WireError::Missing("a set of a joint membership"));
+        }
+        Ok(membership)
     }
 }
 
@@ -162,8 +170,15 @@ impl From<Membership> for v1::Membership {
             node: member.node.0,
             az: member.az.0,
             address: member.address,
+            way: match member.way {
+                Way::Stays => v1::Way::Stays,
+                Way::Leaves => v1::Way::Leaves,
+                Way::Joins => v1::Way::Joins,
+            }
+            .into(),
         };
         v1::Membership {
+            stamp: membership.stamp.is_some().then(|| membership.stamp.into()),
             version: membership.version,
             address_revision: membership.address_revision,
             members: membership.members.into_iter().map(member).collect(),
@@ -292,7 +307,6 @@ mod tests {
     fn a_context_round_trips() {
         let context = RequestContext {
             volume: VolumeId::random(),
-            protection_group: ProtectionGroup(0),
             epoch: Epoch {
                 number: 4,
                 writer: Uuid::from_u128(9),

@@ -171,6 +171,10 @@ impl TryFrom<v1::StartRequest> for StartRequest {
                 .ok_or(WireError::Missing("the context"))?
                 .try_into()?,
             history,
+            membership: wire
+                .membership
+                .ok_or(WireError::Missing("the membership"))?
+                .try_into()?,
             base: wire.base.ok_or(WireError::Missing("the base"))?.try_into()?,
         })
     }
@@ -183,6 +187,7 @@ impl From<StartRequest> for v1::StartRequest {
             start_lsn: request.history.last().map_or(0, |last| last.start_lsn.0),
             history: history_to_wire(&request.history),
             base: Some(request.base.into()),
+            membership: Some(request.membership.into()),
         }
     }
 }

@@ -6,7 +6,7 @@
 //! file header (64 bytes)                      frame header (88 bytes)
 //!  0  8  magic "PGQHLOG\n"                     0  4  bytes of the frame after this field and the next one
 //!  8  4  format version, 2                     4  4  CRC-32C of those bytes, starting from the file's seed
-//! 12  4  protection group                      8  8  epoch: number
+//! 12  4  zero                                  8  8  epoch: number
 //! 16  8  number of the file                   16 16  epoch: writer's UUID
 //! 24 16  segment's UUID                       32  8  previous end: end of the record before the first one
 //! 40  8  end of the log when it was begun     40  8  end of the last record
@@ -42,7 +42,6 @@ const VERSION_PLAIN: u32 = 1;
 /// The header of a log file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileHeader {
-    pub protection_group: u32,
     pub number: u64,
     pub segment: SegmentId,
     /// End of the log when the file was begun. A later cut can go below it.
@@ -88,7 +87,6 @@ impl FileHeader {
             _ => VERSION,
         };
         bytes[8..12].copy_from_slice(&version.to_le_bytes());
-        bytes[12..16].copy_from_slice(&self.protection_group.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.number.to_le_bytes());
         bytes[24..40].copy_from_slice(self.segment.0.as_bytes());
         bytes[40..48].copy_from_slice(&self.begun_at.0.to_le_bytes());
@@ -110,7 +108,6 @@ impl FileHeader {
             return Err(FileHeaderError::Version(version));
         }
         Ok(FileHeader {
-            protection_group: u32_at(bytes, 12),
             number: u64_at(bytes, 16),
             segment: SegmentId(uuid_at(bytes, 24)),
             begun_at: Lsn(u64_at(bytes, 40)),
@@ -324,7 +321,6 @@ mod tests {
     #[test]
     fn a_file_header_round_trips_and_notices_every_wrong_byte() {
         let header = FileHeader {
-            protection_group: 0,
             number: 7,
             segment: SegmentId(Uuid::from_u128(11)),
             begun_at: Lsn(0x16_0000_0000),

@@ -476,7 +476,6 @@ impl HotLog {
         let path = file_path(&self.dir, number);
         let file = self.disk.open(&path, true)?;
         let header = FileHeader {
-            protection_group: 0,
             number,
             segment: self.segment,
             begun_at,

@@ -332,7 +332,6 @@ impl Scanner<'_> {
     ) -> Result<FileHeader, String> {
         let (first, _) = first_frame(content).ok_or("it has no frame")?;
         let header = FileHeader {
-            protection_group: 0,
             number,
             segment: self.segment,
             begun_at: first.previous_end,

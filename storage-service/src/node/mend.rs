@@ -145,7 +145,6 @@ pub(super) fn context(segment: &Segment, peer: &SegmentMember, epoch: Epoch) -> 
         let assignment = machine.meta().assignment.as_ref()?;
         Some(RequestContext {
             volume: assignment.volume,
-            protection_group: assignment.protection_group,
             epoch,
             membership_version: assignment.membership.version,
             segment: peer.segment,

@@ -230,7 +230,6 @@ impl Segment {
             let assignment = machine.meta().assignment.as_ref()?;
             Some(RequestContext {
                 volume: assignment.volume,
-                protection_group: assignment.protection_group,
                 epoch: machine.promised(),
                 membership_version: assignment.membership.version,
                 segment: receiver,

@@ -1,4 +1,4 @@
-//! The control requests Promise, Start, Create and Import. They are carried out one at a time, each to its end. These
+//! The control requests Promise, Start, ChangeMembership, Create and Import. They are carried out one at a time, each to its end. These
 //! functions block.
 
 use std::io;
@@ -7,7 +7,7 @@ use quorum::segment::{
     Command, CreateRequest, Granted, PromiseRequest, SegmentMachine, StartProgress, StartRequest, Step,
 };
 use quorum::{Monotonic, Refusal, Refused, RequestContext};
-use types::{Base, ClusterFacts};
+use types::{Base, ClusterFacts, Membership};
 use wal::WalLayout;
 
 use super::{Segment, effective_history};
@@ -56,6 +56,19 @@ impl Segment {
             self.catch_up_now.notify_one();
         }
         Ok(progress)
+    }
+
+    /// Takes the writer's membership, or its addresses.
+    ///
+    /// # Errors
+    /// The refusal to reply with.
+    pub fn change_membership(&self, context: &RequestContext, membership: &Membership) -> Answer<()> {
+        let before = self.membership();
+        let answer = self.carry_out(|machine, now| machine.change_membership(context, membership, now));
+        if self.membership() != before {
+            self.catch_up_now.notify_one();
+        }
+        answer.map(drop)
     }
 
     /// Carries out a Create.

@@ -249,27 +249,6 @@ impl Segment {
         })
     }
 
-    /// Adopts the members' addresses that the writer reports.
-    ///
-    /// # Errors
-    /// The refusal to reply with.
-    pub fn renew_addresses(
-        &self,
-        context: &RequestContext,
-        membership: &Membership,
-    ) -> Result<(), Box<Refused>> {
-        let now = self.now();
-        let is_news = self
-            .state
-            .lock()
-            .machine
-            .renew_addresses(context, membership, now)?;
-        if is_news {
-            self.catch_up_now.notify_one();
-        }
-        Ok(())
-    }
-
     /// Marks the segment as damaged after a failed check. It does not vote from then on.
     pub fn set_damaged(&self, message: String) {
         tracing::error!(node = %self.settings.node, "the segment is damaged and does not vote: {message}");

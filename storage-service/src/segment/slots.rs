@@ -100,6 +100,8 @@ impl Segment {
         // No promise comes between the check and the write. The next writer's load would miss an acknowledged save.
         let _control = self.control.lock();
         self.check_current(context)?;
+        // Otherwise the save could miss a new set, to which the slots have already been copied.
+        self.with_machine(|machine| machine.check_membership(context, self.now()))?;
         self.slots.persist(saved).map_err(|error| {
             let reason = if is_no_space(&error) {
                 Refusal::NoSpace

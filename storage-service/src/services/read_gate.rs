@@ -16,7 +16,7 @@ use crate::log::LogView;
 
 /// The parts of the segment's state that a read depends on.
 pub trait ReadGate: Send + Sync + 'static {
-    /// Checks whether the request is for this segment: volume, protection group, membership, segment.
+    /// Checks whether the request is for this segment of this volume.
     ///
     /// # Errors
     /// The reason why it is not.

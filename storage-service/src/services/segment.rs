@@ -110,17 +110,18 @@ impl SegmentRpc for SegmentService {
         Ok(Response::new(Box::pin(stream.into_replies())))
     }
 
-    async fn renew_addresses(
+    async fn change_membership(
         &self,
-        request: Request<v1::RenewAddressesRequest>,
-    ) -> Result<Response<v1::RenewAddressesReply>, Status> {
+        request: Request<v1::ChangeMembershipRequest>,
+    ) -> Result<Response<v1::ChangeMembershipReply>, Status> {
         let grant = Grant::of(&request)?;
-        let v1::RenewAddressesRequest { context, membership } = request.into_inner();
+        let v1::ChangeMembershipRequest { context, membership } = request.into_inner();
         let context = RequestContext::try_from(context.ok_or(WireError::Missing("the context"))?)?;
         let membership = Membership::try_from(membership.ok_or(WireError::Missing("the membership"))?)?;
         grant.may(Right::Write, context.volume)?;
-        let refused = self.segment.renew_addresses(&context, &membership).err();
-        Ok(Response::new(v1::RenewAddressesReply {
+        let change = move |segment: &Segment| segment.change_membership(&context, &membership);
+        let refused = blocking(&self.segment, change).await?.err();
+        Ok(Response::new(v1::ChangeMembershipReply {
             membership: self.segment.membership().map(Into::into),
             refused: refused.map(|refused| (*refused).into()),
         }))

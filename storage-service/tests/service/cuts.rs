@@ -10,9 +10,7 @@ use quorum::segment::{AppendHeader, CreateRequest, PromiseRequest, StartRequest}
 use storage_service::disk::RealDisk;
 use storage_service::log::{LogRecords, LogSettings};
 use storage_service::segment::{AppendOutcome, Segment, SegmentSettings};
-use types::{
-    AzName, Base, ComputeId, Lsn, Membership, NodeName, Owner, ProtectionGroup, SegmentMember, VolumeId,
-};
+use types::{AzName, Base, ComputeId, Lsn, Membership, NodeName, Owner, SegmentMember, VolumeId, Way};
 use uuid::Uuid;
 use wal::RawRecord;
 
@@ -74,10 +72,10 @@ impl Site {
             node: NodeName("node-1".into()),
             az: AzName("az1".into()),
             address: "127.0.0.1:1".into(),
+            way: Way::Stays,
         };
         let create = CreateRequest {
             volume: VOLUME,
-            protection_group: ProtectionGroup(0),
             system_identifier: FACTS.system_identifier,
             membership: Membership::first(vec![member]),
             segment: segment.id(),
@@ -96,7 +94,6 @@ impl Site {
     fn context(&self, number: u64) -> RequestContext {
         RequestContext {
             volume: VOLUME,
-            protection_group: ProtectionGroup(0),
             epoch: epoch(number),
             membership_version: 1,
             segment: self.segment.id(),
@@ -119,6 +116,11 @@ impl Site {
     /// Starts the last epoch of `entries`.
     fn start(&self, entries: &[(u64, Lsn)]) {
         let request = StartRequest {
+            membership: self
+                .segment
+                .membership()
+                .unwrap()
+                .stamped(self.context(entries.last().unwrap().0).epoch),
             context: self.context(entries.last().unwrap().0),
             history: history(entries),
             base: IMPORTED,

@@ -58,6 +58,7 @@ impl Rival {
             };
             history.push(entry).unwrap();
             let request = StartRequest {
+                membership: writer.attachment.membership.stamped(self.epoch),
                 context: RequestContext {
                     epoch: self.epoch,
                     ..writer.attachment.context(segment.id())

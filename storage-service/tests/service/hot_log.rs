@@ -315,7 +315,6 @@ fn a_log_of_format_1_is_read_and_goes_on_in_a_new_file() {
     let made = records(2);
     let disk = MachineDisk::default();
     let header = FileHeader {
-        protection_group: 0,
         number: 1,
         segment: SegmentId(Uuid::from_u128(1)),
         begun_at: BASE,

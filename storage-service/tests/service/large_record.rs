@@ -19,8 +19,7 @@ use storage_service::node::{Node, NodeConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use types::{
-    AzName, Base, ComputeId, ContentItem, Membership, NodeName, Owner, ProtectionGroup, SegmentMember,
-    VolumeId,
+    AzName, Base, ComputeId, ContentItem, Membership, NodeName, Owner, SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
 use wal::RawRecord;
@@ -69,13 +68,13 @@ async fn volume(node: &Node, address: SocketAddr) -> (ClientConfig, Attachment) 
     config.transport.timeouts = TIMEOUTS;
     let request = CreateRequest {
         volume: VolumeId::random(),
-        protection_group: ProtectionGroup(0),
         system_identifier: FACTS.system_identifier,
         membership: Membership::first(vec![SegmentMember {
             segment: node.segment().id(),
             node: NodeName("a".to_owned()),
             az: AzName("az1".to_owned()),
             address: address.to_string(),
+            way: Way::Stays,
         }]),
         segment: node.segment().id(),
     };

@@ -36,7 +36,6 @@ async fn ask_for_pages(node: &Node) {
         .expect("connect");
     let context = RequestContext {
         volume: types::VolumeId(Uuid::new_v4()),
-        protection_group: types::ProtectionGroup(0),
         epoch: Epoch {
             number: 1,
             writer: Uuid::new_v4(),

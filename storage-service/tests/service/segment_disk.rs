@@ -15,8 +15,7 @@ use storage_service::log::LogSettings;
 use storage_service::segment::{AppendOutcome, DerivedState, Segment, SegmentSettings};
 use tempfile::TempDir;
 use types::{
-    AzName, Base, ComputeId, Lsn, Membership, NodeName, Owner, ProtectionGroup, SegmentId, SegmentMember,
-    VolumeId,
+    AzName, Base, ComputeId, Lsn, Membership, NodeName, Owner, SegmentId, SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
 use wal::RawRecord;
@@ -46,6 +45,7 @@ fn member(index: u128, segment: SegmentId) -> SegmentMember {
         node: NodeName(format!("n{index}")),
         az: AzName("az".into()),
         address: "127.0.0.1:1".into(),
+        way: Way::Stays,
     }
 }
 
@@ -81,7 +81,6 @@ impl Site {
         let membership = Membership::first(members);
         let request = CreateRequest {
             volume: VOLUME,
-            protection_group: ProtectionGroup(0),
             system_identifier: FACTS.system_identifier,
             membership: membership.clone(),
             segment: segment.id(),
@@ -119,7 +118,6 @@ impl Site {
     fn context(&self, number: u64) -> RequestContext {
         RequestContext {
             volume: VOLUME,
-            protection_group: ProtectionGroup(0),
             epoch: epoch(number),
             membership_version: 1,
             segment: self.segment.id(),
@@ -142,6 +140,11 @@ impl Site {
 
     fn start_epoch(&self, entries: &[(u64, Lsn)]) -> Result<bool, Refusal> {
         let request = StartRequest {
+            membership: self
+                .segment
+                .membership()
+                .unwrap()
+                .stamped(self.context(entries.last().unwrap().0).epoch),
             context: self.context(entries.last().unwrap().0),
             history: history(entries),
             base: self.base(),

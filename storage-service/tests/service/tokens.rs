@@ -30,7 +30,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    ProtectionGroup, SegmentMember, VolumeId,
+    SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -92,13 +92,13 @@ impl Site {
             node: NodeName("a".to_owned()),
             az: AzName("az1".to_owned()),
             address: self.node.address().to_string(),
+            way: Way::Stays,
         }
     }
 
     fn context(&self, volume: VolumeId) -> RequestContext {
         RequestContext {
             volume,
-            protection_group: ProtectionGroup(0),
             epoch: epoch(),
             membership_version: 1,
             segment: self.node.segment().id(),
@@ -108,7 +108,6 @@ impl Site {
     fn create(&self, volume: VolumeId) -> v1::CreateVolumeRequest {
         let request = CreateRequest {
             volume,
-            protection_group: ProtectionGroup(0),
             system_identifier: 7,
             membership: Membership::first(vec![self.member()]),
             segment: self.node.segment().id(),
@@ -161,6 +160,7 @@ impl Site {
     /// Sends each request that changes something. Returns their results.
     async fn writes(&self, calls: &Calls, volume: VolumeId) -> Vec<(&'static str, Option<Code>)> {
         let start = StartRequest {
+            membership: Membership::first(vec![self.member()]).stamped(epoch()),
             context: self.context(volume),
             history: History::new(vec![HistoryEntry {
                 epoch: epoch(),
@@ -174,7 +174,7 @@ impl Site {
             ..v1::AppendRequest::default()
         };
         let messages = || tokio_stream::iter([append.clone()]);
-        let addresses = v1::RenewAddressesRequest {
+        let addresses = v1::ChangeMembershipRequest {
             context: Some(self.context(volume).into()),
             membership: Some(Membership::first(vec![self.member()]).into()),
         };
@@ -202,7 +202,7 @@ impl Site {
             ("append", first(calls.segment().append(messages()).await).await),
             (
                 "addresses",
-                code(calls.segment().renew_addresses(addresses).await),
+                code(calls.segment().change_membership(addresses).await),
             ),
             ("writer", code(calls.succession().announce(writer).await)),
             (

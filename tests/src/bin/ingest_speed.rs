@@ -27,7 +27,7 @@ use serde::Serialize;
 use storage_service::derived::DerivedSettings;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use types::{Base, ComputeId, Lsn, Membership, Owner, ProtectionGroup, SegmentMember, VolumeId};
+use types::{Base, ComputeId, Lsn, Membership, Owner, SegmentMember, VolumeId, Way};
 use uuid::Uuid;
 
 /// The approximate size of a batch: what a link worker sends when it has a lot to send.
@@ -127,13 +127,13 @@ async fn open_volume(config: &ClientConfig, wal: &WalFiles, end: Lsn, base: &Pat
     let address = config.nodes[0].clone();
     let request = CreateRequest {
         volume: VolumeId::random(),
-        protection_group: ProtectionGroup(0),
         system_identifier: wal.facts.system_identifier,
         membership: Membership::first(vec![SegmentMember {
             segment: node.segment,
             node: node.node,
             az: node.az,
             address: address.clone(),
+            way: Way::Stays,
         }]),
         segment: node.segment,
     };

@@ -147,7 +147,7 @@ impl Shared {
                 }
                 let node = self.addresses.node(index);
                 let context = self.attachment.context(self.member(index).segment);
-                let known = join::renew_addresses(&node, context, membership, &self.timeouts).await;
+                let known = join::change_membership(&node, context, membership, &self.timeouts).await;
                 // Without an answer, the member is sent the addresses again.
                 Some((index, session, known.ok()?))
             }
@@ -193,7 +193,7 @@ fn located(known: &Membership, answers: &[Answer<'_>]) -> Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{NodeName, SegmentMember};
+    use types::{NodeName, SegmentMember, Way};
     use uuid::Uuid;
 
     fn segment(index: u128) -> SegmentId {
@@ -206,6 +206,7 @@ mod tests {
             node: NodeName(format!("node-{index}")),
             az: AzName("az1".into()),
             address: address.into(),
+            way: Way::Stays,
         };
         Membership::first((0..).zip(addresses).map(member).collect())
     }

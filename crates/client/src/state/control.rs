@@ -2,7 +2,7 @@
 
 use proto::v1;
 use quorum::{Refusal, RequestContext};
-use types::{BLOCK_SIZE, Epoch, ProtectionGroup, VolumeControl, VolumeId};
+use types::{BLOCK_SIZE, Epoch, VolumeControl, VolumeId};
 
 use super::StateError;
 use crate::channel::NodeClient;
@@ -79,7 +79,6 @@ async fn ask(
         .ok_or_else(|| CallError::Broken("has no complete base".to_owned()))?;
     let context = RequestContext {
         volume,
-        protection_group: ProtectionGroup(0),
         epoch: Epoch::NONE,
         membership_version: status
             .membership

@@ -18,7 +18,7 @@ mod survey;
 use std::time::{Duration, Instant};
 
 use quorum::writer::{Attempt, ChooseError, Takeover, Tenure, Verdict};
-use types::{Base, Lsn, Membership, Owner, ProtectionGroup, VolumeId};
+use types::{Base, Lsn, Membership, Owner, VolumeId};
 use uuid::Uuid;
 
 use self::lease::LeaseWatch;
@@ -177,6 +177,7 @@ pub async fn take_volume(
         news: News::default(),
         lease: LeaseWatch::default(),
         seen_number: 0,
+        told: None,
         attempts: 0,
     };
     taking.run().await
@@ -193,6 +194,8 @@ struct Taking<'a> {
     lease: LeaseWatch,
     /// The highest epoch number in any answer.
     seen_number: u64,
+    /// The highest membership in any promise. The survey may miss the one segment that has it.
+    told: Option<Membership>,
     attempts: u32,
 }
 
@@ -212,7 +215,13 @@ impl Taking<'_> {
     /// Surveys the nodes until a write quorum can vote.
     async fn wait_for_voters(&mut self) -> Result<Roster, TakeError> {
         loop {
-            let problems = match survey(self.config, self.request.expected_system_identifier).await? {
+            let problems = match survey(
+                self.config,
+                self.request.expected_system_identifier,
+                self.told.as_ref(),
+            )
+            .await?
+            {
                 Survey::Voters(roster) => {
                     self.seen_number = self.seen_number.max(roster.number_to_pass());
                     return Ok(*roster);
@@ -323,8 +332,7 @@ impl Taking<'_> {
         self.attempts += 1;
         let attempt = Attempt {
             volume: roster.volume,
-            protection_group: ProtectionGroup(0),
-            membership: roster.membership.clone(),
+            membership: roster.reachable_membership(),
             owner: self.request.owner.clone(),
             last_held_epoch: self.request.last_held_epoch,
             force: self.request.force,
@@ -389,7 +397,7 @@ impl Taking<'_> {
         }
         let attachment = Attachment {
             volume: roster.volume,
-            membership: roster.reachable_membership(),
+            membership: takeover.membership(),
             epoch: takeover.epoch(),
             history: takeover.history().cloned().unwrap_or_default(),
             facts: chosen.facts,
@@ -417,6 +425,7 @@ impl Taking<'_> {
                 // The pauses are random, so that one of two contenders gets through.
                 tokio::time::sleep(Duration::from_millis(rand::random_range(20..300))).await;
             }
+            Verdict::NewerMembership(membership) => self.told = Some(*membership),
             Verdict::OwnerAlive { owner, remaining } => self.wait_for_lease(owner, remaining).await?,
             Verdict::Superseded { refused } => {
                 return Err(TakeError::Superseded {

@@ -56,6 +56,7 @@ pub async fn renew_volume(
         news: News::default(),
         lease: LeaseWatch::default(),
         seen_number: current.epoch.number,
+        told: None,
         attempts: 0,
     };
     loop {

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorum::segment::StartProgress;
 use quorum::writer::{Takeover, Verdict};
-use types::{Lsn, Membership, SegmentId};
+use types::{Lsn, SegmentId};
 
 use super::Roster;
 use super::promises::obstacle;
@@ -37,7 +37,6 @@ pub(crate) async fn start_on_all(
     deadline: Instant,
     progress: &dyn Fn(&str),
 ) -> Cuts {
-    let membership = roster.reachable_membership();
     let has_promised = |segment| takeover.promised().any(|(promised, _)| promised == segment);
     let mut starts: FuturesUnordered<_> = roster
         .segments()
@@ -46,7 +45,6 @@ pub(crate) async fn start_on_all(
                 node: node.clone(),
                 name: roster.name(segment),
                 promise: (!has_promised(segment)).then(|| takeover.promise_request(segment)),
-                addresses: Some(&membership),
                 start: takeover.start_request(segment),
                 timeouts,
                 deadline,
@@ -88,8 +86,6 @@ struct Starter<'a> {
     name: String,
     /// Set if the segment has not promised yet.
     promise: Option<quorum::segment::PromiseRequest>,
-    /// Set until the segment knows its peers' addresses, because it may have to fetch log from them.
-    addresses: Option<&'a Membership>,
     start: quorum::segment::StartRequest,
     timeouts: &'a Timeouts,
     deadline: Instant,
@@ -126,10 +122,6 @@ impl Starter<'_> {
         if let Some(promise) = &self.promise {
             join::promise(&self.node, promise.clone(), self.timeouts).await?;
             self.promise = None;
-        }
-        if let Some(membership) = self.addresses {
-            join::renew_addresses(&self.node, self.start.context, membership, self.timeouts).await?;
-            self.addresses = None;
         }
         join::start(&self.node, self.start.clone(), self.timeouts).await
     }

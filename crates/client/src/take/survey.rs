@@ -58,6 +58,7 @@ pub(super) enum Survey {
 pub(super) async fn survey(
     config: &ClientConfig,
     expected_system_identifier: Option<u64>,
+    told: Option<&Membership>,
 ) -> Result<Survey, TakeError> {
     let nodes = config
         .nodes
@@ -71,6 +72,8 @@ pub(super) async fn survey(
         }
         return Ok(Survey::TooFew(reports.iter().map(describe_report).collect()));
     };
+    let higher = told.filter(|told| told.rank() > membership.rank());
+    let membership = higher.cloned().unwrap_or(membership);
     let roster = complete_roster(config, volume, membership, &nodes, &reports).await?;
     if let Some(expected) = expected_system_identifier
         && let Some(found) = roster.system_identifier()
@@ -117,7 +120,7 @@ fn which_volume(
         .filter(|status| status.volume == Some(volume))
         .filter_map(|status| status.membership.clone())
         .filter(|membership| !membership.members.is_empty())
-        .max_by_key(|membership| (membership.version, membership.address_revision));
+        .max_by_key(|membership| (membership.rank(), membership.address_revision));
     Ok(membership.map(|membership| (volume, membership)))
 }
 
@@ -241,7 +244,7 @@ impl Roster {
                 .and_then(|found| found.status.as_deref())
                 .is_none_or(|status| status.base == Some(base))
         };
-        if !QuorumSet::of(&self.membership).is_write_quorum(may_have_it) {
+        if self.membership.version == 1 && !QuorumSet::of(&self.membership).is_write_quorum(may_have_it) {
             return None;
         }
         let logs = || self.voters().filter(|status| status.base == Some(base));

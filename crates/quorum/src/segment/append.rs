@@ -38,7 +38,7 @@ impl SegmentMachine {
         }
         match header.ends_lease {
             true => self.lease.end(now),
-            false => self.lease.renew(now),
+            false => self.renew_lease(now),
         }
         // A VDL above the end of the existing log is wrong, whoever sent it. The next message has a new one.
         if header.vdl <= self.log_end.max(self.scl) {

@@ -1,6 +1,6 @@
 //! Assignment of a formatted directory to a volume as its segment, and the import of its base.
 
-use types::{Base, ClusterFacts, History, Lsn, Membership, ProtectionGroup, SegmentId, VolumeId};
+use types::{Base, ClusterFacts, History, Lsn, Membership, SegmentId, VolumeId};
 
 use super::{Assignment, Command, CompleteBase, SegmentMachine, SegmentMeta, Step};
 use crate::{Monotonic, Refusal, Refused, RequestContext};
@@ -9,7 +9,6 @@ use crate::{Monotonic, Refusal, Refused, RequestContext};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateRequest {
     pub volume: VolumeId,
-    pub protection_group: ProtectionGroup,
     pub system_identifier: u64,
     pub membership: Membership,
     /// The target segment.
@@ -19,6 +18,8 @@ pub struct CreateRequest {
 impl SegmentMachine {
     /// Makes this segment a member of a volume. Repeating the request is harmless. A segment without a complete base
     /// may be reassigned to another attempt to create a volume for the same cluster.
+    ///
+    /// A replacement for a member gets the current membership, which does not name it yet. Its Start brings one that does.
     pub fn create(&mut self, request: CreateRequest, now: Monotonic) -> Step {
         assert!(
             !self.draining,
@@ -32,16 +33,8 @@ impl SegmentMachine {
                 format!("node {} keeps segment {}", self.meta.node, self.meta.segment),
             ));
         }
-        if request.membership.member(self.meta.segment).is_none() {
-            return Err(self.refuse(
-                Refusal::Membership,
-                now,
-                format!("segment {} is not in the membership", self.meta.segment),
-            ));
-        }
         let assignment = Assignment {
             volume: request.volume,
-            protection_group: request.protection_group,
             system_identifier: request.system_identifier,
             membership: request.membership,
         };
@@ -170,7 +163,7 @@ impl SegmentMachine {
         now: Monotonic,
     ) -> Result<(), Box<Refused>> {
         self.check_import(context, now)?;
-        self.lease.renew(now);
+        self.renew_lease(now);
         Ok(())
     }
 }

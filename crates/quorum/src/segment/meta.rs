@@ -1,15 +1,11 @@
 //! The metadata that a segment must never forget.
 
-use types::{
-    Base, ClusterFacts, Epoch, History, Lsn, Membership, NodeName, Owner, ProtectionGroup, SegmentId,
-    VolumeId,
-};
+use types::{Base, ClusterFacts, Epoch, History, Lsn, Membership, NodeName, Owner, SegmentId, VolumeId};
 
 /// The volume that a segment is a member of.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Assignment {
     pub volume: VolumeId,
-    pub protection_group: ProtectionGroup,
     /// The system identifier of the PostgreSQL cluster that the volume is for.
     pub system_identifier: u64,
     pub membership: Membership,
@@ -19,7 +15,6 @@ impl Assignment {
     /// Whether both name the same volume with the same members, whatever the members' addresses.
     pub fn names_the_same_as(&self, other: &Assignment) -> bool {
         self.volume == other.volume
-            && self.protection_group == other.protection_group
             && self.system_identifier == other.system_identifier
             && self.membership.has_same_segments(&other.membership)
     }
@@ -102,6 +97,11 @@ impl SegmentMeta {
             tail_cuts: 0,
             cut_bytes: 0,
         }
+    }
+
+    /// Returns the owner of the promised epoch, unless that is a maintainer.
+    pub fn compute(&self) -> Option<&Owner> {
+        self.owner.as_ref().filter(|owner| !owner.is_maintainer())
     }
 
     /// Returns the epoch whose Start was reached last, which is the last one in the history.

@@ -3,13 +3,13 @@
 //! ```text
 //! offset bytes
 //!      0     8  magic "PGQSEGM\n"
-//!      8     4  format version, 2
+//!      8     4  format version, 3
 //!     12     4  bytes of the body
 //!     16     4  CRC-32C of the body
 //!     20     -  body, in this order:
 //!               node            text
 //!               segment         uuid
-//!               assignment      option: volume uuid, protection group u32, system identifier u64, membership
+//!               assignment      option: volume uuid, system identifier u64, membership
 //!               promised        epoch
 //!               owner           option: owner
 //!               holder          option: epoch, owner
@@ -20,23 +20,27 @@
 //!
 //! text: u32 bytes, UTF-8      uuid: 16 bytes       option: u8 0 or 1, then the value
 //! epoch: u64, uuid            owner: uuid, text
-//! membership: u64 version, u64 address revision, u32 count, each: segment uuid, node text, az text, address text
+//! membership: stamp epoch, u64 version, u64 address revision, u32 count,
+//!             each: segment uuid, node text, az text, address text, way u8 (stays, leaves, joins)
 //! facts: u64 system identifier, u32 timeline, u32 segment bytes, u8 checksums,
 //!        u32 control version, u32 catalog version, u32 major
 //! ```
+//!
+//! Format 2 is still read. It has four unused bytes after the volume, and neither stamp nor ways.
 //!
 //! The file is written beside the old one, synced, renamed over it, and the directory is synced.
 
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    ProtectionGroup, SegmentId, SegmentMember, VolumeId, is_wal_segment_size,
+    SegmentId, SegmentMember, VolumeId, Way, is_wal_segment_size,
 };
 use uuid::Uuid;
 
 use super::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
 
 const MAGIC: &[u8; 8] = b"PGQSEGM\n";
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
+const OLDEST_VERSION: u32 = 2;
 const HEADER_BYTES: usize = 20;
 
 /// An error in the stored form of a segment's metadata.
@@ -44,7 +48,9 @@ const HEADER_BYTES: usize = 20;
 pub enum MetaError {
     #[error("not a segment's metadata: no magic number")]
     Magic,
-    #[error("segment metadata has format {0}, but this program supports only format {VERSION}")]
+    #[error(
+        "segment metadata has format {0}, but this program supports only formats {OLDEST_VERSION} to {VERSION}"
+    )]
     Version(u32),
     #[error("segment metadata has a wrong checksum")]
     Checksum,
@@ -59,7 +65,6 @@ pub fn encode_meta(meta: &SegmentMeta) -> Vec<u8> {
     body.uuid(meta.segment.0);
     body.option(&meta.assignment, |body, assignment| {
         body.uuid(assignment.volume.0);
-        body.u32(assignment.protection_group.0);
         body.u64(assignment.system_identifier);
         body.membership(&assignment.membership);
     });
@@ -103,7 +108,7 @@ pub fn decode_meta(file: &[u8]) -> Result<SegmentMeta, MetaError> {
         return Err(MetaError::Magic);
     }
     let version = header(8).ok_or(MetaError::Magic)?;
-    if version != VERSION {
+    if !(OLDEST_VERSION..=VERSION).contains(&version) {
         return Err(MetaError::Version(version));
     }
     let (Some(length), Some(crc), Some(body)) = (header(12), header(16), file.get(HEADER_BYTES..)) else {
@@ -116,14 +121,18 @@ pub fn decode_meta(file: &[u8]) -> Result<SegmentMeta, MetaError> {
     let mut body = Reader {
         bytes: body,
         offset: 0,
+        version,
     };
     let meta = SegmentMeta {
         node: NodeName(body.text()?),
         segment: SegmentId(body.uuid()?),
         assignment: body.option(|body| {
+            let volume = VolumeId(body.uuid()?);
+            if body.version == 2 {
+                body.u32()?;
+            }
             Ok(Assignment {
-                volume: VolumeId(body.uuid()?),
-                protection_group: ProtectionGroup(body.u32()?),
+                volume,
                 system_identifier: body.u64()?,
                 membership: body.membership()?,
             })
@@ -208,6 +217,7 @@ impl Writer {
     }
 
     fn membership(&mut self, membership: &Membership) {
+        self.epoch(membership.stamp);
         self.u64(membership.version);
         self.u64(membership.address_revision);
         self.u32(membership.members.len() as u32);
@@ -216,6 +226,7 @@ impl Writer {
             self.text(&member.node.0);
             self.text(&member.az.0);
             self.text(&member.address);
+            self.0.push(member.way as u8);
         }
     }
 
@@ -233,6 +244,7 @@ impl Writer {
 struct Reader<'a> {
     bytes: &'a [u8],
     offset: usize,
+    version: u32,
 }
 
 impl Reader<'_> {
@@ -322,6 +334,11 @@ impl Reader<'_> {
     }
 
     fn membership(&mut self) -> Result<Membership, MetaError> {
+        let stamp = if self.version == 2 {
+            Epoch::NONE
+        } else {
+            self.epoch()?
+        };
         let version = self.u64()?;
         let address_revision = self.u64()?;
         let count = self.u32()?;
@@ -332,13 +349,26 @@ impl Reader<'_> {
                 node: NodeName(self.text()?),
                 az: AzName(self.text()?),
                 address: self.text()?,
+                way: if self.version == 2 {
+                    Way::Stays
+                } else {
+                    self.way()?
+                },
             });
         }
         Ok(Membership {
+            stamp,
             version,
             address_revision,
             members,
         })
+    }
+
+    fn way(&mut self) -> Result<Way, MetaError> {
+        let [number] = self.take()?;
+        let mut ways = [Way::Stays, Way::Leaves, Way::Joins].into_iter();
+        ways.find(|way| *way as u8 == number)
+            .ok_or_else(|| self.wrong("an unknown way of a member"))
     }
 
     fn facts(&mut self) -> Result<ClusterFacts, MetaError> {
@@ -381,15 +411,16 @@ mod tests {
         SegmentMeta {
             assignment: Some(Assignment {
                 volume: VolumeId(Uuid::from_u128(1)),
-                protection_group: ProtectionGroup(0),
                 system_identifier: 7,
                 membership: Membership {
+                    stamp: epoch(2),
                     address_revision: 3,
                     ..Membership::first(vec![SegmentMember {
                         segment: SegmentId(Uuid::from_u128(2)),
                         node: NodeName("az1-1".into()),
                         az: AzName("az1".into()),
                         address: "127.0.0.1:7101".into(),
+                        way: Way::Leaves,
                     }])
                 },
             }),

@@ -9,7 +9,7 @@
 //!
 //! The driver owns the disk and the sockets. It passes each request to one method, under a lock, and carries out the
 //! [`Command`]s in order. If a command fails, the commands after it must not be carried out. Two control requests
-//! (promise, start, create, import) never overlap.
+//! (promise, start, create, import, change of membership) never overlap.
 //!
 //! The state machine guarantees:
 //! * The promised epoch never decreases, and is persisted before the promise is answered.
@@ -20,11 +20,11 @@
 //!
 //! It does not know the bytes of records, files, connections, or which peers exist.
 
-mod addresses;
 mod announce;
 mod append;
 mod assign;
 mod lease;
+mod membership;
 mod meta;
 mod meta_format;
 mod promise;
@@ -123,7 +123,7 @@ impl SegmentMachine {
         now: Monotonic,
     ) -> SegmentMachine {
         let mut lease = Lease::new(lease_length);
-        if meta.owner.is_some() {
+        if meta.compute().is_some() {
             lease.renew(now);
         }
         let vdl = vdl.max(meta.vdl);
@@ -182,6 +182,13 @@ impl SegmentMachine {
 
     pub fn lease_remaining(&self, now: Monotonic) -> Duration {
         self.lease.remaining(now)
+    }
+
+    /// Renews the owner's lease. A maintainer has none.
+    fn renew_lease(&mut self, now: Monotonic) {
+        if self.meta.compute().is_some() {
+            self.lease.renew(now);
+        }
     }
 
     /// Whether the log must not change, because an epoch has been promised and its Start has not arrived.
@@ -265,7 +272,7 @@ impl SegmentMachine {
         self.refresh_is_due = true;
     }
 
-    /// Checks that the request is for this segment, in its volume, under its membership.
+    /// Checks that the request is for this segment, in its volume.
     ///
     /// # Errors
     /// The refusal to send back.
@@ -291,23 +298,13 @@ impl SegmentMachine {
                 ),
             ));
         }
-        if context.volume != assignment.volume || context.protection_group != assignment.protection_group {
+        if context.volume != assignment.volume {
             return Err(self.refuse(
                 Refusal::NotMember,
                 now,
                 format!(
                     "node {} belongs to volume {}, not {}",
                     meta.node, assignment.volume, context.volume
-                ),
-            ));
-        }
-        if context.membership_version != assignment.membership.version {
-            return Err(self.refuse(
-                Refusal::Membership,
-                now,
-                format!(
-                    "node {} knows membership {}, the request is of {}",
-                    meta.node, assignment.membership.version, context.membership_version
                 ),
             ));
         }

@@ -63,11 +63,12 @@ impl SegmentMachine {
             self.lease.reset_length();
             // A contender's lease begins with its first promise and is extended only when it starts. If two contenders
             // block each other, both leases therefore expire.
-            if self.meta.owner.as_ref().map(|owner| owner.compute) != Some(request.owner.compute) {
-                self.lease.renew(now);
+            let compute = request.owner.compute;
+            let before = self.meta.owner.replace(request.owner);
+            if before.is_none_or(|owner| owner.compute != compute) {
+                self.renew_lease(now);
             }
             self.meta.promised = epoch;
-            self.meta.owner = Some(request.owner);
             self.meta.starting = None;
         }
         self.draining = true;

@@ -1,7 +1,7 @@
 //! Start of an epoch whose log has been chosen. The segment cuts what diverges from that log and fetches what is
 //! missing, and then the epoch begins.
 
-use types::{Base, History, Lsn};
+use types::{Base, History, Lsn, Membership};
 
 use super::{Command, Holder, SegmentMachine, SegmentMeta, StartTarget, Step};
 use crate::{Monotonic, Refusal, Refused, RequestContext};
@@ -14,6 +14,8 @@ pub struct StartRequest {
     pub history: History,
     /// The base of the chosen log.
     pub base: Base,
+    /// The membership under which the writer counts, stamped with the epoch.
+    pub membership: Membership,
 }
 
 /// The progress of a Start.
@@ -35,6 +37,7 @@ impl SegmentMachine {
         self.check_context(&request.context, now)?;
         self.refuse_if_damaged(now)?;
         self.refuse_unless_promised(request.context.epoch, now)?;
+        self.check_stamp(&request.membership, now)?;
         let target = StartTarget {
             history: request.history,
         };
@@ -48,19 +51,24 @@ impl SegmentMachine {
             if self.meta.history != target.history {
                 return Err(self.refuse_start(now, "it began with a different history".to_owned()));
             }
-            self.lease.renew(now);
-            return Ok(vec![Command::AnswerStart(self.start_progress())]);
+            return Ok(self.repeat_start(&request.membership, now));
         }
         if let Some(accepted) = &self.meta.starting {
             if *accepted != target {
                 return Err(self.refuse_start(now, "a different Start has already been accepted".to_owned()));
             }
-            self.lease.renew(now);
-            return Ok(vec![Command::AnswerStart(self.start_progress())]);
+            return Ok(self.repeat_start(&request.membership, now));
         }
-        let commands = self.begin_start(target, request.base, now)?;
-        self.lease.renew(now);
+        let commands = self.begin_start(target, request.base, &request.membership, now)?;
+        self.renew_lease(now);
         Ok(commands)
+    }
+
+    fn repeat_start(&mut self, membership: &Membership, now: Monotonic) -> Vec<Command> {
+        self.renew_lease(now);
+        let mut commands = self.persist_if_higher(membership);
+        commands.push(Command::AnswerStart(self.start_progress()));
+        commands
     }
 
     /// Returns the progress of the Start of the promised epoch.
@@ -92,10 +100,16 @@ impl SegmentMachine {
     }
 
     /// Cuts what diverges from the target. All changes are persisted in one write.
-    fn begin_start(&mut self, target: StartTarget, base: Base, now: Monotonic) -> Step {
+    fn begin_start(
+        &mut self,
+        target: StartTarget,
+        base: Base,
+        membership: &Membership,
+        now: Monotonic,
+    ) -> Step {
         let own_base = self.meta.base.map(|complete| complete.base);
         if own_base != Some(base) {
-            return self.drop_foreign_base(target, now);
+            return self.drop_foreign_base(target, membership, now);
         }
         if target.start_lsn() < base.lsn {
             return Err(self.refuse_start(
@@ -124,6 +138,7 @@ impl SegmentMachine {
         let reached = reached.min(target.history.entries().len() - 1);
         self.meta.history = target.history.prefix(reached);
         self.meta.starting = Some(target);
+        self.adopt_membership(membership);
         self.scl = keep;
         self.vdl = self.vdl.min(common_end);
         self.log_end = self.meta.starting.as_ref().map_or(keep, StartTarget::start_lsn);
@@ -154,7 +169,7 @@ impl SegmentMachine {
     }
 
     /// Drops the base here, because the volume's log grew from another one and nothing here is part of it.
-    fn drop_foreign_base(&mut self, target: StartTarget, now: Monotonic) -> Step {
+    fn drop_foreign_base(&mut self, target: StartTarget, membership: &Membership, now: Monotonic) -> Step {
         if self.vdl.is_valid() {
             return Err(self.refuse_start(
                 now,
@@ -164,6 +179,7 @@ impl SegmentMachine {
         let had_base = self.meta.base.take().is_some();
         self.meta.history = History::default();
         self.meta.starting = Some(target);
+        self.adopt_membership(membership);
         self.scl = Lsn::INVALID;
         let mut commands = vec![Command::Persist(Box::new(self.recorded()))];
         if had_base {
@@ -187,10 +203,10 @@ impl SegmentMachine {
         self.meta.history = target.history.prefix(reached);
         if reached == entries.len() {
             self.meta.starting = None;
-            self.meta.holder = self.meta.owner.clone().map(|owner| Holder {
-                epoch: self.meta.promised,
-                owner,
-            });
+            if let Some(owner) = self.meta.compute().cloned() {
+                let epoch = self.meta.promised;
+                self.meta.holder = Some(Holder { epoch, owner });
+            }
         }
         true
     }

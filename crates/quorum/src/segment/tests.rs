@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    ProtectionGroup, SegmentId, SegmentMember, VolumeId,
+    SegmentId, SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -48,7 +48,6 @@ fn history(entries: &[(u64, u64)]) -> History {
 fn context(number: u64) -> RequestContext {
     RequestContext {
         volume: VOLUME,
-        protection_group: ProtectionGroup(0),
         epoch: epoch(number),
         membership_version: 1,
         segment: SEGMENT,
@@ -68,10 +67,10 @@ fn segment_with_lease(scl: u64, lease_length: Duration) -> SegmentMachine {
         node: NodeName("node-1".into()),
         az: AzName("az1".into()),
         address: String::new(),
+        way: Way::Stays,
     };
     let create = CreateRequest {
         volume: VOLUME,
-        protection_group: ProtectionGroup(0),
         system_identifier: FACTS.system_identifier,
         membership: Membership::first(vec![member]),
         segment: SEGMENT,
@@ -103,6 +102,13 @@ fn promise(machine: &mut SegmentMachine, number: u64) {
 fn start(machine: &mut SegmentMachine, entries: &[(u64, u64)]) -> StartProgress {
     let history = history(entries);
     let request = StartRequest {
+        membership: machine
+            .meta()
+            .assignment
+            .as_ref()
+            .unwrap()
+            .membership
+            .stamped(machine.promised()),
         context: context(history.last().unwrap().epoch.number),
         history,
         base: BASE,

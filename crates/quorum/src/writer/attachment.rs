@@ -1,9 +1,7 @@
 //! The state that a writer holds after taking a volume.
 
 use serde::{Deserialize, Serialize};
-use types::{
-    Base, ClusterFacts, Epoch, History, Lsn, Membership, Owner, ProtectionGroup, SegmentId, VolumeId,
-};
+use types::{Base, ClusterFacts, Epoch, History, Lsn, Membership, Owner, SegmentId, VolumeId};
 
 use crate::{QuorumSet, RequestContext};
 
@@ -38,7 +36,6 @@ impl Attachment {
     pub fn context(&self, segment: SegmentId) -> RequestContext {
         RequestContext {
             volume: self.volume,
-            protection_group: ProtectionGroup(0),
             epoch: self.epoch,
             membership_version: self.membership.version,
             segment,

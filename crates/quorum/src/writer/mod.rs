@@ -10,6 +10,7 @@
 mod attachment;
 mod choose;
 mod fenced;
+pub mod heal;
 mod takeover;
 mod witnesses;
 

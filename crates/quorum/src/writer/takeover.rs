@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use types::{
-    Base, ClusterFacts, Epoch, History, HistoryEntry, Lsn, Membership, Owner, ProtectionGroup, SegmentId,
-    VolumeId,
-};
+use types::{Base, ClusterFacts, Epoch, History, HistoryEntry, Lsn, Membership, Owner, SegmentId, VolumeId};
 use uuid::Uuid;
 
 use super::{ChooseError, ChosenLog, choose_log};
@@ -18,7 +15,6 @@ use crate::{QuorumSet, Refusal, Refused, RequestContext};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Attempt {
     pub volume: VolumeId,
-    pub protection_group: ProtectionGroup,
     pub membership: Membership,
     pub owner: Owner,
     /// As in [`PromiseRequest::last_held_epoch`].
@@ -48,6 +44,8 @@ pub enum Verdict {
     Held,
     /// An epoch above this attempt's was seen. Make the next attempt above `above`.
     AskAgain { above: u64 },
+    /// A segment has promised under a higher membership. Make the next attempt with it.
+    NewerMembership(Box<Membership>),
     /// Another owner holds the volume and may be alive. Retry after `remaining`, or force the takeover.
     OwnerAlive { owner: Owner, remaining: Duration },
     /// Another owner has taken the volume from this one. Final unless forced.
@@ -93,8 +91,9 @@ impl Takeover {
         self.epoch
     }
 
-    pub fn membership(&self) -> &Membership {
-        &self.attempt.membership
+    /// Returns the membership with which this epoch starts.
+    pub fn membership(&self) -> Membership {
+        self.attempt.membership.stamped(self.epoch)
     }
 
     pub fn owner(&self) -> &Owner {
@@ -105,7 +104,6 @@ impl Takeover {
     pub fn context(&self, segment: SegmentId) -> RequestContext {
         RequestContext {
             volume: self.attempt.volume,
-            protection_group: self.attempt.protection_group,
             epoch: self.epoch,
             membership_version: self.attempt.membership.version,
             segment,
@@ -123,15 +121,6 @@ impl Takeover {
 
     /// Notes a segment's answer, or the lack of one. A later answer replaces an earlier one.
     pub fn on_promise(&mut self, segment: SegmentId, answer: Result<Granted, Obstacle>) {
-        let answer = answer.and_then(|granted| {
-            if granted.membership.has_same_segments(&self.attempt.membership) {
-                return Ok(granted);
-            }
-            Err(Obstacle::Refused(Refused::plain(
-                Refusal::Membership,
-                "the segment promised under a different membership",
-            )))
-        });
         if self.quorum.contains(segment) {
             self.promises.insert(segment, answer);
         }
@@ -142,6 +131,12 @@ impl Takeover {
     /// # Errors
     /// The promises contradict each other.
     pub fn promise_verdict(&self) -> Result<Verdict, ChooseError> {
+        let told = self.promised().map(|(_, granted)| &granted.membership);
+        if let Some(highest) = told.max_by_key(|membership| membership.rank())
+            && highest.rank() > self.attempt.membership.rank()
+        {
+            return Ok(Verdict::NewerMembership(Box::new(highest.clone())));
+        }
         if self
             .quorum
             .is_write_quorum(|segment| matches!(self.promises.get(&segment), Some(Ok(_))))
@@ -159,13 +154,16 @@ impl Takeover {
     }
 
     /// Whether a write quorum may have started with `base`. Those segments would still have it. A base that fewer
-    /// segments have was never held, and nothing was acknowledged on it.
+    /// segments have was never held, and nothing was acknowledged on it. New members lack the base at first, but
+    /// only a holder adds them.
     fn may_be_held(&self, base: Base) -> bool {
-        self.quorum
-            .is_write_quorum(|segment| match self.promises.get(&segment) {
-                Some(Ok(granted)) => granted.base == Some(base),
-                Some(Err(_)) | None => true,
-            })
+        self.attempt.membership.version > 1
+            || self
+                .quorum
+                .is_write_quorum(|segment| match self.promises.get(&segment) {
+                    Some(Ok(granted)) => granted.base == Some(base),
+                    Some(Err(_)) | None => true,
+                })
     }
 
     /// Returns each complete base together with the segment that has it. Meaningful while the volume is empty.
@@ -220,6 +218,7 @@ impl Takeover {
             context: self.context(segment),
             history,
             base,
+            membership: self.membership(),
         }
     }
 
@@ -315,7 +314,7 @@ impl Takeover {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{AzName, ComputeId, NodeName, SegmentMember};
+    use types::{AzName, ComputeId, NodeName, SegmentMember, Way};
 
     fn segment(index: u128) -> SegmentId {
         SegmentId(Uuid::from_u128(index))
@@ -327,6 +326,7 @@ mod tests {
             node: NodeName(format!("node-{index}")),
             az: AzName("az1".into()),
             address: String::new(),
+            way: Way::Stays,
         };
         Membership::first((1..=6).map(member).collect())
     }
@@ -341,7 +341,6 @@ mod tests {
     fn takeover() -> Takeover {
         let attempt = Attempt {
             volume: VolumeId(Uuid::from_u128(1)),
-            protection_group: ProtectionGroup(0),
             membership: membership(),
             owner: owner(1),
             last_held_epoch: 4,

@@ -11,8 +11,7 @@ use quorum::segment::{CreateRequest, PromiseRequest, SegmentMachine, SegmentMeta
 use quorum::succession::{Announcement, Candidate, Decision, Outlook, Outlooks, ServerReport, ServerState};
 use quorum::{Monotonic, QuorumSet, RequestContext};
 use types::{
-    AzName, ComputeId, Epoch, Lsn, Membership, NodeName, Owner, ProtectionGroup, SegmentId, SegmentMember,
-    VolumeId,
+    AzName, ComputeId, Epoch, Lsn, Membership, NodeName, Owner, SegmentId, SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -39,7 +38,6 @@ fn clock(ms: usize) -> Monotonic {
 fn context(node: usize, epoch: Epoch) -> RequestContext {
     RequestContext {
         volume: VolumeId(Uuid::from_u128(7)),
-        protection_group: ProtectionGroup(0),
         epoch,
         membership_version: 1,
         segment: segment(node),
@@ -52,13 +50,13 @@ fn new_node(node: usize) -> SegmentMachine {
         node: NodeName(format!("n{node}")),
         az: AzName(format!("az{}", node / 2)),
         address: format!("n{node}:1"),
+        way: Way::Stays,
     };
     let meta = SegmentMeta::formatted(member(node).node, segment(node));
     let mut machine =
         SegmentMachine::recover(meta, Lsn::INVALID, Lsn::INVALID, Duration::from_secs(5), clock(0));
     let request = CreateRequest {
         volume: context(node, Epoch::NONE).volume,
-        protection_group: ProtectionGroup(0),
         system_identifier: 1,
         membership: Membership::first((0..NODES).map(member).collect()),
         segment: segment(node),

@@ -15,7 +15,7 @@ use quorum::writer::{
 use quorum::{QuorumSet, RequestContext};
 use types::{
     AzName, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    ProtectionGroup, SegmentId, SegmentMember, VolumeId,
+    SegmentId, SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -151,6 +151,7 @@ fn membership() -> Membership {
         node: NodeName(format!("node-{index}")),
         az: AzName(format!("az{}", index / 2)),
         address: String::new(),
+        way: Way::Stays,
     };
     Membership::first((0..NODES).map(member).collect())
 }
@@ -172,7 +173,6 @@ fn new_node(index: usize) -> Node {
     let mut machine = SegmentMachine::recover(meta, Lsn::INVALID, Lsn::INVALID, Duration::ZERO, NOW);
     let create = CreateRequest {
         volume: VOLUME,
-        protection_group: ProtectionGroup(0),
         system_identifier: FACTS.system_identifier,
         membership: membership(),
         segment: segment(index),
@@ -180,7 +180,6 @@ fn new_node(index: usize) -> Node {
     machine.create(create, NOW).unwrap();
     let context = RequestContext {
         volume: VOLUME,
-        protection_group: ProtectionGroup(0),
         epoch: first,
         membership_version: 1,
         segment: segment(index),
@@ -200,6 +199,7 @@ fn new_node(index: usize) -> Node {
         start_lsn: BASE.lsn,
     };
     let start = StartRequest {
+        membership: membership().stamped(first),
         context,
         history: History::new(vec![entry]).unwrap(),
         base: BASE,
@@ -276,7 +276,6 @@ impl World {
     ) {
         let attempt = Attempt {
             volume: VOLUME,
-            protection_group: ProtectionGroup(0),
             membership: membership(),
             owner: owner(compute),
             last_held_epoch,

@@ -132,7 +132,7 @@ impl VolumeRow {
         let membership = members
             .iter()
             .filter_map(|status| status.membership.clone())
-            .max_by_key(|membership| (membership.version, membership.address_revision))
+            .max_by_key(|membership| (membership.rank(), membership.address_revision))
             .unwrap_or(Membership {
                 version: 0,
                 ..Membership::first(Vec::new())

@@ -1,0 +1,38 @@
+//! Chooses the node for a new member.
+
+use std::cmp::Reverse;
+
+use types::{AzName, NodeName, SegmentMember};
+
+use super::Cause;
+
+/// A node that answers and takes new segments.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Candidate {
+    pub node: NodeName,
+    pub az: AzName,
+    pub address: String,
+    pub free_bytes: u64,
+}
+
+/// Returns the nodes that may take the place of `old`, the best one first: its own if only the segment is gone, then the
+/// emptiest of its zone. No node gets two of `members`. An order names its node, which may be in any zone.
+pub fn rank_candidates<'a>(
+    old: &SegmentMember,
+    cause: &Cause,
+    members: &[SegmentMember],
+    candidates: &'a [Candidate],
+) -> Vec<&'a Candidate> {
+    let is_free = |candidate: &&Candidate| {
+        let mut others = members.iter().filter(|member| member.segment != old.segment);
+        others.all(|member| member.node != candidate.node)
+    };
+    let fits = |candidate: &&Candidate| match cause {
+        Cause::Gone => candidate.az == old.az,
+        Cause::Unavailable => candidate.az == old.az && candidate.node != old.node,
+        Cause::Ordered(address) => candidate.address == *address,
+    };
+    let mut ranked: Vec<&Candidate> = candidates.iter().filter(is_free).filter(fits).collect();
+    ranked.sort_by_key(|candidate| (candidate.node != old.node, Reverse(candidate.free_bytes)));
+    ranked
+}
