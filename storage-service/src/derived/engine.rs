@@ -286,7 +286,7 @@ fn open_store(directory: &Path, settings: &DerivedSettings) -> Result<Box<dyn Pa
 }
 
 /// Reads the base and the state from the store.
-fn recover(view: &dyn StoreView) -> Result<(ImportedBase, State), DerivedError> {
+pub(super) fn recover(view: &dyn StoreView) -> Result<(ImportedBase, State), DerivedError> {
     let item = |item: VolumeItem| -> Result<_, DerivedError> {
         let found = view.newest(Space::Meta, &MetaKey::Volume(item).to_bytes(), Lsn::MAX)?;
         let missing = || DerivedError::Damaged(format!("{item:?} is missing"));

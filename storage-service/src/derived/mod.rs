@@ -17,6 +17,7 @@ mod pages;
 mod read_point;
 mod record_log;
 mod settings;
+mod snapshots;
 mod state;
 pub mod store;
 mod wakeups;
@@ -43,6 +44,7 @@ pub use pages::unchanged::BLOCKS as UNCHANGED_BLOCKS;
 pub use read_point::ReadPoint;
 pub use record_log::{LogPosition, LogRecords, LogView, RecordLog};
 pub use settings::DerivedSettings;
+pub use snapshots::Snapshot;
 pub use state::redo_threads::RedoThreads;
 
 use content::import::Import;

@@ -22,7 +22,7 @@ fn key(block: u32) -> PageKey {
 }
 
 /// Bytes that do not compress.
-fn noise(seed: u32) -> Vec<u8> {
+pub fn noise(seed: u32) -> Vec<u8> {
     let mut state = u64::from(seed) * 2 + 1;
     let next = |_| {
         state ^= state << 13;
@@ -44,7 +44,7 @@ fn node_with_a_table() -> Node {
     node
 }
 
-fn files_below(directory: &Path) -> Vec<PathBuf> {
+pub fn files_below(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -57,7 +57,7 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn flip_a_bit(path: &Path, at: usize) {
+pub fn flip_a_bit(path: &Path, at: usize) {
     let mut content = fs::read(path).unwrap();
     content[at] ^= 1;
     fs::write(path, content).unwrap();
@@ -74,7 +74,7 @@ fn copy_directory(from: &Path) -> tempfile::TempDir {
 }
 
 /// Opens a node's directory, or a copy of it, over the node's log.
-fn open(directory: &Path, node: &Node) -> Derived {
+pub fn open(directory: &Path, node: &Node) -> Derived {
     let log = Arc::clone(&node.log) as Arc<dyn RecordLog>;
     Derived::open(directory, node.settings.clone(), log, node.view.subscribe())
 }

@@ -22,4 +22,6 @@ mod moved_nodes;
 mod node_tls;
 mod segment_disk;
 mod six_nodes;
+mod store_conformance;
+mod store_snapshots;
 mod tokens;

@@ -29,7 +29,7 @@ use crate::derived::store::{PageStore, Space, StoreBatch};
 use crate::disk::{Disk, RealDisk};
 
 const CURRENT: &str = "CURRENT";
-const STORE_PREFIX: &str = "store-";
+pub const STORE_PREFIX: &str = "store-";
 const COPY_PREFIX: &str = "copy-";
 /// Bytes in one commit.
 const BATCH_BYTES: usize = 1 << 20;
@@ -336,7 +336,11 @@ fn sync_directory(path: &Path) -> Result<(), DerivedError> {
         .map_err(|error| io_error("syncing", path, &error))
 }
 
-fn replace_current(root: &Path, name: &str) -> Result<(), DerivedError> {
+/// Durably makes the store `name` the complete one.
+///
+/// # Errors
+/// The disk fails.
+pub fn replace_current(root: &Path, name: &str) -> Result<(), DerivedError> {
     let path = root.join(CURRENT);
     let new = root.join("CURRENT.new");
     let write = || -> io::Result<()> {

@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -14,8 +14,11 @@ use bytes::Bytes;
 use fjall::{
     Database, Guard, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode, Readable, Snapshot,
 };
+use parking_lot::{Mutex, RwLock};
 use types::Lsn;
 
+use super::fjall_garbage::Collector;
+use super::fjall_snapshot::link_store;
 use super::{PageStore, Space, StoreBatch, StoreError, StoreView, Version, VersionKey};
 
 /// Limits of one store. Six stores may share a process.
@@ -63,6 +66,10 @@ const SEPARATION_THRESHOLD_BYTES: u32 = 1024;
 
 /// A page store on fjall.
 pub struct FjallStore {
+    directory: PathBuf,
+    /// Shared by commits, and held exclusively while a snapshot is made.
+    commits: RwLock<()>,
+    collector: Mutex<Collector>,
     database: Database,
     pages: Keyspace,
     meta: Keyspace,
@@ -138,6 +145,9 @@ impl FjallStore {
             KeyspaceCreateOptions::default().max_memtable_size(settings.meta_memtable_bytes)
         })?;
         Ok(FjallStore {
+            directory: directory.to_owned(),
+            commits: RwLock::default(),
+            collector: Mutex::new(Collector::new(settings)),
             database,
             pages,
             meta,
@@ -167,7 +177,7 @@ impl FjallStore {
 /// Replaces the engine's journal with an empty one. Flushed data does not need the journal. Without any journal,
 /// however, the engine takes the database for a new one: it restarts its count of commits and sees none of the flushed
 /// data (fjall 3.1.13, `Database::recover`).
-fn empty_journal(directory: &Path) -> io::Result<()> {
+pub(super) fn empty_journal(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.extension().is_some_and(|end| end == "jnl") {
@@ -193,6 +203,7 @@ impl PageStore for FjallStore {
             let pages = pages
                 .map(|(_, key, value)| key.len() + value.as_ref().map_or(0, Bytes::len))
                 .sum();
+            let _no_snapshot = self.commits.read();
             let mut changes = self.database.batch();
             for (space, key, value) in batch.changes {
                 match value {
@@ -221,6 +232,24 @@ impl PageStore for FjallStore {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(fjall::Error::Io(error).into()),
             _ => Ok(()),
         }
+    }
+
+    fn snapshot(&self, directory: &Path) -> Result<Box<dyn StoreView>, StoreError> {
+        let _no_commits = self.commits.write();
+        self.flush(Space::Pages)?;
+        self.flush(Space::Meta)?;
+        let view = self.view();
+        link_store(&self.directory, &[&self.pages, &self.meta], directory)
+            .map_err(|error| StoreError::Failed(format!("making {}: {error}", directory.display())))?;
+        Ok(view)
+    }
+
+    fn reclaim_space(&self) -> Result<bool, StoreError> {
+        self.collector.lock().step(self, &self.pages)
+    }
+
+    fn estimated_versions(&self, space: Space) -> u64 {
+        self.keyspace(space).approximate_len() as u64
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -18,7 +18,9 @@ use super::{PageStore, Space, StoreBatch, StoreError, StoreView, Version, Versio
 
 /// Stores by directory. Opening a directory again returns the same store.
 #[derive(Clone, Default, Debug)]
-pub struct MemoryStores(Arc<Mutex<HashMap<PathBuf, MemoryStore>>>);
+pub struct MemoryStores(Arc<ByDirectory>);
+
+type ByDirectory = Mutex<HashMap<PathBuf, MemoryStore>>;
 
 impl MemoryStores {
     /// Returns the store of `directory`. The directory is created and stays empty.
@@ -28,7 +30,9 @@ impl MemoryStores {
     pub fn open(&self, directory: &Path) -> Result<MemoryStore, StoreError> {
         fs::create_dir_all(directory).map_err(|error| StoreError::Failed(error.to_string()))?;
         let mut stores = self.0.lock();
-        Ok(stores.entry(directory.to_owned()).or_default().clone())
+        let store = stores.entry(directory.to_owned()).or_default();
+        store.0.write().stores = Arc::downgrade(&self.0);
+        Ok(store.clone())
     }
 }
 
@@ -38,6 +42,8 @@ pub struct MemoryStore(Arc<RwLock<StoredVersions>>);
 
 #[derive(Default, Debug)]
 struct StoredVersions {
+    /// The stores to which snapshots are added.
+    stores: Weak<ByDirectory>,
     /// Number of commits so far.
     commits: u64,
     pages: BTreeMap<Vec<u8>, Values>,
@@ -145,6 +151,35 @@ impl PageStore for MemoryStore {
 
     fn flush(&self, _space: Space) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    fn snapshot(&self, directory: &Path) -> Result<Box<dyn StoreView>, StoreError> {
+        let stores = self.0.read().stores.upgrade();
+        let stores = stores.ok_or_else(|| StoreError::Failed("it belongs to no directory".to_owned()))?;
+        fs::create_dir(directory).map_err(|error| StoreError::Failed(error.to_string()))?;
+        let copy = MemoryStore::default();
+        let contents = self.0.read();
+        for space in [Space::Pages, Space::Meta] {
+            for (key, values) in contents.space(space) {
+                let value = values.last().filter(|last| last.until == u64::MAX);
+                copy.0
+                    .write()
+                    .change(space, key.clone(), value.map(|value| value.bytes.clone()));
+            }
+        }
+        drop(contents);
+        let view = copy.view();
+        stores.lock().insert(directory.to_owned(), copy);
+        Ok(view)
+    }
+
+    fn reclaim_space(&self) -> Result<bool, StoreError> {
+        self.0.write().clean();
+        Ok(false)
+    }
+
+    fn estimated_versions(&self, space: Space) -> u64 {
+        self.0.read().space(space).len() as u64
     }
 
     fn disk_bytes(&self) -> u64 {

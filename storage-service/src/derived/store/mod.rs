@@ -1,12 +1,12 @@
 //! The versioned key-value store below the derived state: page images and metadata by (key, LSN).
 //!
-//! The trait is small so that engines can be compared; [`conformance`] checks what each of them must do. Guarantees: a
+//! The trait is small so that engines can be compared; conformance tests check what each must do. Guarantees: a
 //! commit is applied completely or not at all, even in a crash. The commits to one space survive a crash in order,
 //! including all that were made before a [`PageStore::flush`] of the space. A view sees a single moment. The store
 //! knows neither what its values mean nor which versions may still be requested.
 
-#[cfg(test)]
-pub(crate) mod conformance;
+mod fjall_garbage;
+mod fjall_snapshot;
 mod fjall_store;
 mod memory_store;
 
@@ -146,6 +146,22 @@ pub trait PageStore: Send + Sync + 'static {
     /// # Errors
     /// The engine failed.
     fn flush(&self, space: Space) -> Result<(), StoreError>;
+
+    /// Creates `directory` as a durable store of its own, with everything that is committed now. It must be on the
+    /// store's file system, because the two share their files. Commits wait meanwhile. Returns a view of its content.
+    ///
+    /// # Errors
+    /// The directory exists, or the engine or the disk failed. The caller removes what was created.
+    fn snapshot(&self, directory: &Path) -> Result<Box<dyn StoreView>, StoreError>;
+
+    /// Frees some of the space of deleted versions, if that is worth the work. Returns whether to call it again soon.
+    ///
+    /// # Errors
+    /// The engine failed.
+    fn reclaim_space(&self) -> Result<bool, StoreError>;
+
+    /// Returns an estimate of the number of versions in a space, which is not too low.
+    fn estimated_versions(&self, space: Space) -> u64;
 
     /// Returns the size on disk in bytes.
     fn disk_bytes(&self) -> u64;

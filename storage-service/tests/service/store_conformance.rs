@@ -4,12 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use storage_service::derived::store::{
+    FjallSettings, FjallStore, MemoryStores, PageStore, Space, StoreBatch, VersionKey,
+};
 use types::Lsn;
 
-use super::{PageStore, Space, StoreBatch, VersionKey};
-
 /// Runs the whole suite. `open` must open the same store each time.
-pub(crate) fn check<S: PageStore>(open: impl Fn() -> S) {
+fn check<S: PageStore>(open: impl Fn() -> S) {
     newest_is_the_highest_version_at_or_below(&open());
     a_view_does_not_see_later_commits(&open());
     deleted_versions_are_gone_and_others_stay(&open());
@@ -131,15 +132,15 @@ fn flushed_commits_survive_reopening<S: PageStore>(open: &impl Fn() -> S) {
 #[test]
 fn the_store_in_memory_conforms() {
     let directory = tempfile::tempdir().unwrap();
-    let stores = super::MemoryStores::default();
+    let stores = MemoryStores::default();
     check(|| stores.open(directory.path()).unwrap());
 }
 
 #[test]
 fn the_fjall_store_conforms() {
     let directory = tempfile::tempdir().unwrap();
-    let settings = super::FjallSettings::default();
-    check(|| super::FjallStore::open(directory.path(), &settings).unwrap());
+    let settings = FjallSettings::default();
+    check(|| FjallStore::open(directory.path(), &settings).unwrap());
 }
 
 fn journals(directory: &Path) -> Vec<PathBuf> {
@@ -158,8 +159,8 @@ fn the_fjall_store_opens_with_what_was_flushed_when_its_journal_is_damaged() {
     let mut thrown_away = 0;
     for back in [1, 60, 1_001, 2_002, 3_003, 4_004, 5_005] {
         let directory = tempfile::tempdir().unwrap();
-        let settings = super::FjallSettings::default();
-        let store = super::FjallStore::open(directory.path(), &settings).unwrap();
+        let settings = FjallSettings::default();
+        let store = FjallStore::open(directory.path(), &settings).unwrap();
         for number in 0..100_u32 {
             put(&store, Space::Meta, &number.to_be_bytes(), 1, b"flushed");
         }
@@ -176,7 +177,7 @@ fn the_fjall_store_opens_with_what_was_flushed_when_its_journal_is_damaged() {
         bytes[written - back] ^= 0x55;
         fs::write(&journal, bytes).unwrap();
         for _ in 0..2 {
-            let store = super::FjallStore::open(directory.path(), &settings).unwrap();
+            let store = FjallStore::open(directory.path(), &settings).unwrap();
             // If the journal is only cut off at the damage, the part before it still counts.
             thrown_away += usize::from(newest(&store, &1000_u32.to_be_bytes(), 1).is_none());
             let page = store.view().newest(Space::Pages, b"fa", Lsn(1)).unwrap();
@@ -194,7 +195,7 @@ fn the_fjall_store_opens_with_what_was_flushed_when_its_journal_is_damaged() {
             );
             store.flush(Space::Meta).unwrap();
         }
-        let store = super::FjallStore::open(directory.path(), &settings).unwrap();
+        let store = FjallStore::open(directory.path(), &settings).unwrap();
         assert!(newest(&store, &7_u32.to_be_bytes(), 9).is_some_and(|(_, value)| value == b"later"));
     }
     assert!(thrown_away > 0, "the engine refused none of the damaged journals");

@@ -1,0 +1,71 @@
+//! Makes a snapshot, and finds out which log it needs.
+
+use std::path::Path;
+
+use types::Lsn;
+
+use crate::derived::content::import::{STORE_PREFIX, make_directory, replace_current};
+use crate::derived::engine::recover;
+use crate::derived::state::decode;
+use crate::derived::state::meta_key::MetaKey;
+use crate::derived::store::{Space, StoreView};
+use crate::derived::{Derived, DerivedError, ImportedBase};
+
+/// The place of a snapshot in the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Snapshot {
+    pub base: ImportedBase,
+    /// End of the last record whose effects are all in the snapshot. It may also hold images of later durable records,
+    /// from a round that was under way or from mending.
+    pub applied: Lsn,
+    /// The end of a record. The log after it is needed, to rebuild the WAL segment that contains `applied`.
+    pub log_from: Lsn,
+}
+
+impl Snapshot {
+    /// Reads the place from a store.
+    pub(super) fn of(view: &dyn StoreView) -> Result<Snapshot, DerivedError> {
+        let (base, state) = recover(view)?;
+        let applied = state.applied;
+        let segment_bytes = u64::from(base.facts.wal_segment_bytes);
+        let boundary = MetaKey::SegmentBoundary(applied.0 / segment_bytes).to_bytes();
+        let log_from = match view.newest(Space::Meta, &boundary, applied)? {
+            Some((_, value)) => decode(&value)?
+                .and_then(|value| value[..].try_into().ok())
+                .map(|bytes| Lsn(u64::from_le_bytes(bytes)))
+                .ok_or_else(|| DerivedError::Damaged("the start of a WAL segment".to_owned()))?,
+            None if applied.0.is_multiple_of(segment_bytes) => applied,
+            None => base.begin(),
+        };
+        Ok(Snapshot {
+            base,
+            applied,
+            log_from,
+        })
+    }
+}
+
+impl Derived {
+    /// Fills the new directory `root`, on the same file system, so that [`Derived::open`] finds the persisted state of
+    /// this moment there. Its content is synced. The caller keeps the log from being trimmed. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// There is no page store, it is known to be damaged, or the disk fails. The caller then removes `root`.
+    pub fn snapshot(&self, root: &Path) -> Result<Snapshot, DerivedError> {
+        make_directory(root)?;
+        let name = format!("{STORE_PREFIX}{}", uuid::Uuid::new_v4().simple());
+        let snapshot = self.snapshot_store(&root.join(&name))?;
+        replace_current(root, &name)?;
+        Ok(snapshot)
+    }
+
+    /// Creates `directory` as a snapshot of the page store alone.
+    pub(super) fn snapshot_store(&self, directory: &Path) -> Result<Snapshot, DerivedError> {
+        if let Some(damage) = self.damage() {
+            return Err(DerivedError::NoPages(damage));
+        }
+        let engine = self.engine()?;
+        let view = engine.store.snapshot(directory)?;
+        Snapshot::of(view.as_ref())
+    }
+}
