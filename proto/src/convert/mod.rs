@@ -9,7 +9,7 @@ mod slots;
 mod succession;
 
 pub use common::{history_from_wire, history_to_wire, optional_epoch, uuid_from_wire, uuid_to_wire};
-pub use peer::{PeerAnswer, PeerQuestion, PullRequest};
+pub use peer::{PeerAnswer, PeerOffer, PeerQuestion, PullRequest};
 pub use segment::promise_outcome;
 pub use slots::{decode_slots, encode_slots};
 

@@ -2,6 +2,8 @@
 
 use quorum::RequestContext;
 use quorum::catch_up::{PeerReport, Progress, PullRange};
+use quorum::segment::CompleteBase;
+use quorum::slots::SavedSlots;
 use types::{Epoch, History, HistoryRest, Lsn, Membership, SegmentId};
 
 use super::common::{history_entries, history_entries_to_wire};
@@ -19,6 +21,8 @@ pub struct PeerQuestion {
     pub address_revision: u64,
     /// The requesting segment, if it names itself.
     pub asker: Option<SegmentId>,
+    /// Whether it asks where to begin its log.
+    pub wants_offer: bool,
 }
 
 /// A segment's answer about its own state.
@@ -35,6 +39,41 @@ pub struct PeerAnswer {
     pub membership: Option<Membership>,
     /// The most that the sender has ever heard from the requesting segment.
     pub heard: Progress,
+    pub offer: Option<PeerOffer>,
+}
+
+/// Everything that a segment without a base needs to begin its log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PeerOffer {
+    pub base: CompleteBase,
+    /// As in [`quorum::segment::LogOffer`].
+    pub begin: Lsn,
+    pub slots: SavedSlots,
+}
+
+impl TryFrom<v1::PeerOffer> for PeerOffer {
+    type Error = WireError;
+    fn try_from(wire: v1::PeerOffer) -> Result<PeerOffer, WireError> {
+        Ok(PeerOffer {
+            base: CompleteBase {
+                base: wire.base.ok_or(WireError::Missing("the base"))?.try_into()?,
+                facts: wire.facts.ok_or(WireError::Missing("the facts"))?.try_into()?,
+            },
+            begin: Lsn(wire.begin_lsn),
+            slots: wire.slots.unwrap_or_default().into(),
+        })
+    }
+}
+
+impl From<PeerOffer> for v1::PeerOffer {
+    fn from(offer: PeerOffer) -> v1::PeerOffer {
+        v1::PeerOffer {
+            base: Some(offer.base.base.into()),
+            facts: Some(offer.base.facts.into()),
+            begin_lsn: offer.begin.0,
+            slots: Some((&offer.slots).into()),
+        }
+    }
 }
 
 impl PeerAnswer {
@@ -60,6 +99,7 @@ impl TryFrom<v1::PeerQuestion> for PeerQuestion {
                 .try_into()?,
             landmarks: landmarks?,
             address_revision: wire.address_revision,
+            wants_offer: wire.wants_offer,
             asker: match wire.asker.is_empty() {
                 true => None, // a node of an earlier version
                 false => Some(SegmentId(uuid_from_wire(&wire.asker, "the asker")?)),
@@ -74,6 +114,7 @@ impl From<PeerQuestion> for v1::PeerQuestion {
             context: Some(question.context.into()),
             landmarks: question.landmarks.into_iter().map(Into::into).collect(),
             address_revision: question.address_revision,
+            wants_offer: question.wants_offer,
             asker: question
                 .asker
                 .map_or_else(Default::default, |asker| uuid_to_wire(asker.0)),
@@ -94,6 +135,7 @@ impl TryFrom<v1::PeerState> for PeerAnswer {
             vdl: Lsn(wire.vdl),
             log_begin: Lsn(wire.log_begin),
             membership: wire.membership.map(Membership::try_from).transpose()?,
+            offer: wire.offer.map(PeerOffer::try_from).transpose()?,
             heard: Progress {
                 epoch: optional_epoch(wire.heard_epoch)?,
                 scl: Lsn(wire.heard_scl),
@@ -116,6 +158,7 @@ impl From<PeerAnswer> for v1::PeerState {
             membership: answer.membership.map(Into::into),
             heard_epoch: answer.heard.epoch.is_some().then(|| answer.heard.epoch.into()),
             heard_scl: answer.heard.scl.0,
+            offer: answer.offer.map(Into::into),
         }
     }
 }

@@ -404,6 +404,21 @@ impl Derived {
         Ok(base)
     }
 
+    /// Durably discards the base and all pages.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn discard(&self) -> Result<(), DerivedError> {
+        let mut import = self.import.lock();
+        *import = None;
+        let running = self.running.write().take();
+        drop(running);
+        self.indexed.all.send_replace(Lsn::INVALID);
+        self.indexed.with_room.send_replace(Lsn::INVALID);
+        content::import::remove_all(&self.root)?;
+        self.open_current()
+    }
+
     /// Goes back to `to`, which is at or above every VDL that was ever reported. Records above it no longer count.
     /// Returns once no read can see them.
     pub fn cut(&self, to: Lsn) {
@@ -423,8 +438,12 @@ impl Derived {
         self.indexed.with_room.subscribe()
     }
 
-    /// Waits until `lsn` is indexed, but no longer than `timeout`. Returns the position indexed by then.
+    /// Waits until `lsn` is indexed, but no longer than `timeout`. Returns the position indexed by then. Does not
+    /// wait if there are no pages, so that the reader can ask another node.
     pub async fn wait_indexed(&self, lsn: Lsn, timeout: Duration) -> Lsn {
+        if !self.indexed_lsn().is_valid() {
+            return Lsn::INVALID;
+        }
         if *self.indexed.all.borrow() < lsn
             && let Ok(engine) = self.engine()
         {

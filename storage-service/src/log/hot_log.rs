@@ -264,6 +264,13 @@ impl HotLog {
         self.contents.read().begin
     }
 
+    /// Returns the end of a record at or shortly before `lsn`, or the start of the log if that is later.
+    pub fn record_end_before(&self, lsn: Lsn) -> Lsn {
+        let contents = self.contents.read();
+        let before = contents.places.range(..=lsn).next_back();
+        before.map_or(contents.begin, |(end, _)| *end)
+    }
+
     /// Returns the total size of all files in bytes.
     pub fn bytes_on_disk(&self) -> u64 {
         self.contents.read().files.values().map(|file| file.bytes).sum()

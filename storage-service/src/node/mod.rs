@@ -104,6 +104,10 @@ impl DerivedState for Derived {
         self.try_store_again();
     }
 
+    fn discard(&self) -> std::io::Result<()> {
+        Derived::discard(self).map_err(std::io::Error::other)
+    }
+
     fn hurry(&self) {
         self.request_coalescing();
     }

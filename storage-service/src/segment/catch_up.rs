@@ -67,6 +67,9 @@ impl Segment {
                 continue;
             };
             clients.retain(|address, _| membership.members.iter().any(|member| member.address == *address));
+            self.peers
+                .lock()
+                .retain(|peer| membership.member(peer.segment).is_some());
             let others = membership
                 .members
                 .iter()
@@ -77,6 +80,7 @@ impl Segment {
             let asked = peers.iter().map(|(member, peer)| self.ask(member, peer.clone()));
             let answers: Vec<PeerAnswer> = join_all(asked).await.into_iter().flatten().collect();
             self.check_for_rollback(&answers);
+            self.take_offers(&answers).await;
             let told: Vec<Membership> = answers
                 .into_iter()
                 .filter_map(|answer| answer.membership)
@@ -102,6 +106,7 @@ impl Segment {
         guarded.machine.learn_from(&report);
         self.publish(&guarded);
         drop(guarded);
+        let has_log = report.scl.is_valid();
         let mut peers = self.peers.lock();
         let before = peers.iter().find(|peer| peer.segment == sender);
         let most = before.map_or_else(Progress::default, |peer| peer.most);
@@ -112,6 +117,10 @@ impl Segment {
             report,
             log_begin,
         });
+        drop(peers);
+        if has_log {
+            self.offers.lock().retain(|offer| offer.to != sender);
+        }
     }
 
     /// Returns the SCL that each peer reported last.
@@ -130,7 +139,7 @@ impl Segment {
         let begin = self.log.begin();
         let peers = self.peers().into_iter();
         peers
-            .filter(|(_, scl)| *scl < begin)
+            .filter(|(_, scl)| scl.is_valid() && *scl < begin)
             .map(|(node, _)| node)
             .collect()
     }
@@ -170,11 +179,9 @@ impl Segment {
 
     fn why_left_behind(&self) -> Option<String> {
         let peers = self.peers.lock();
-        let (scl, has_base) = self.with_machine(|machine| (machine.scl(), machine.meta().base.is_some()));
-        if !has_base {
-            let is_in_use = peers.iter().any(|peer| peer.report.history.last().is_some());
-            let why = "this node was away when the volume's content was imported: it has none of it, and must be replaced";
-            return is_in_use.then(|| why.to_owned());
+        let scl = self.with_machine(|machine| machine.scl());
+        if !scl.is_valid() {
+            return None; // its log can begin anywhere
         }
         let wanted = self.with_machine(|machine| {
             let has_more = |peer: &&Peer| machine.wanted_from(&peer.report).is_some();
@@ -247,8 +254,17 @@ impl Segment {
         let asker = peers.iter().find(|peer| Some(peer.segment) == question.asker);
         let heard = asker.map_or_else(Progress::default, |peer| peer.most);
         drop(peers);
+        self.check_context(&question.context)?;
+        let offer = question
+            .asker
+            .filter(|_| question.wants_offer)
+            .and_then(|asker| self.offer_log(asker));
         self.with_machine(|machine| {
-            machine.check_context(&question.context, self.now())?;
+            // After a crash the log could begin lower than reported, which would look like a rollback.
+            if machine.scl().is_valid() && !self.view.borrow().scl.is_valid() {
+                let message = "the beginning of its log is not persisted yet".to_owned();
+                return Err(machine.refuse(Refusal::NotStarted, self.now(), message));
+            }
             let PeerReport { history, scl, vdl } = machine.peer_report();
             let assignment = machine.meta().assignment.as_ref();
             let membership = assignment.map(|assignment| &assignment.membership);
@@ -262,6 +278,7 @@ impl Segment {
                     .filter(|membership| membership.address_revision > question.address_revision)
                     .cloned(),
                 heard,
+                offer,
             })
         })
     }
@@ -291,6 +308,7 @@ impl Segment {
             landmarks: history.landmarks(),
             address_revision: self.membership()?.address_revision,
             asker: Some(self.segment),
+            wants_offer: self.with_machine(|machine| machine.wants_log_offers()),
         };
         let mut request = tonic::Request::new(v1::PeerQuestion::from(question));
         request.set_timeout(GOSSIP_TIMEOUT);

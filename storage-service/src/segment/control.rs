@@ -118,7 +118,10 @@ impl Segment {
     }
 
     /// Passes a request to the machine and executes the resulting commands. Returns the answer that they end with.
-    fn carry_out(&self, ask: impl FnOnce(&mut SegmentMachine, Monotonic) -> Step) -> Answer<Option<Command>> {
+    pub(super) fn carry_out(
+        &self,
+        ask: impl FnOnce(&mut SegmentMachine, Monotonic) -> Step,
+    ) -> Answer<Option<Command>> {
         let _abort = AbortOnPanic;
         let _control = self.control.lock();
         let now = self.now();
@@ -186,7 +189,12 @@ impl Segment {
                         derived.cut(to);
                     }
                 }
-                Command::DropBase => self.log.clear().map_err(io::Error::other)?,
+                Command::DropBase => {
+                    if let Some(derived) = self.derived.get() {
+                        derived.discard()?;
+                    }
+                    self.log.clear().map_err(io::Error::other)?;
+                }
                 Command::BeginLog { at } => self.begin_log(at)?,
                 Command::AnswerPromise(_)
                 | Command::AnswerStart(_)

@@ -4,7 +4,7 @@
 //!  Promise, Start, Create, Import ──▶ control (one at a time, blocking) ──▶ machine ──▶ commands
 //!  Append ──▶ append ──▶ machine, then log queue            (one short lock)
 //!  log's writer thread ──▶ observer ──▶ machine ──▶ LogView (watch): replies, derived state, Start
-//!  catch_up: gossip, pulls        mend_log: damaged places
+//!  catch_up: gossip, pulls        mend_log: damaged places        join: a log without a base
 //!  upkeep: metadata, trimming, a disk that was full
 //! ```
 //! Invariant: no change is reported before it is persisted. To ensure this, the [`LogView`] is published only when a
@@ -14,6 +14,7 @@ mod announce;
 mod append;
 pub mod catch_up;
 mod control;
+mod join;
 mod mend_log;
 mod meta_file;
 mod slots;
@@ -53,6 +54,13 @@ pub trait DerivedState: Send + Sync + 'static {
     fn upkeep(&self);
     /// Called when the disk is nearly full, so that less of the log is needed soon.
     fn hurry(&self) {}
+    /// Durably discards all pages, because they do not belong to the log that comes next.
+    ///
+    /// # Errors
+    /// The disk fails.
+    fn discard(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The settings of a segment.
@@ -103,6 +111,7 @@ pub struct Segment {
     derived: OnceLock<Arc<dyn DerivedState>>,
     /// The last report of each peer.
     peers: Mutex<Vec<Peer>>,
+    offers: Mutex<Vec<join::OpenOffer>>,
     /// The reason why this segment is left behind. Set while no peer's log reaches back to the end of this one.
     left_behind: Mutex<Option<String>>,
     /// Whether a reader has found something in the log that was never written.
@@ -173,6 +182,7 @@ impl Segment {
             view,
             derived: OnceLock::new(),
             peers: Mutex::new(Vec::new()),
+            offers: Mutex::default(),
             left_behind: Mutex::new(None),
             is_log_suspect: AtomicBool::new(false),
             catch_up_now: Notify::new(),

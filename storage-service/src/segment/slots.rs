@@ -51,7 +51,7 @@ impl SlotsFile {
         }
     }
 
-    fn saved(&self) -> Option<Arc<SavedSlots>> {
+    pub fn saved(&self) -> Option<Arc<SavedSlots>> {
         self.saved.lock().clone()
     }
 

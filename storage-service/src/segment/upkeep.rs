@@ -72,8 +72,8 @@ impl Segment {
         };
         let needs = Needs {
             own: derived.log_floor(),
-            members: self.needed_by_members(),
             slots: self.needed_by_slots(),
+            members: self.needed_by_members(), // last: see `offer_log`
         };
         if self.log.should_be_shorter(needs.own) {
             derived.hurry();
@@ -107,6 +107,7 @@ impl Segment {
             return Lsn::INVALID;
         };
         let begin = self.log.begin();
+        let offered = self.needed_by_offers(&membership);
         let peers = self.peers.lock();
         let others = membership.members.iter().map(|member| member.segment);
         let needed_from = others
@@ -115,11 +116,11 @@ impl Segment {
                 let Some(peer) = peers.iter().find(|peer| peer.segment == member) else {
                     return Some(Lsn::INVALID);
                 };
-                // Log is of no use to a member without a base.
+                // A member without a base needs only what was offered to it.
                 let scl = peer.report.scl;
                 (scl.is_valid() && scl >= begin).then_some(scl)
             });
-        needed_from.min().unwrap_or(Lsn::MAX)
+        needed_from.fold(offered, Lsn::min)
     }
 
     fn try_full_disk_again(&self) {

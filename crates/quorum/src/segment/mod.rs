@@ -23,6 +23,7 @@
 mod announce;
 mod append;
 mod assign;
+mod join;
 mod lease;
 mod membership;
 mod meta;
@@ -36,6 +37,7 @@ use types::{Epoch, Lsn};
 
 pub use append::{AppendAck, AppendHeader};
 pub use assign::CreateRequest;
+pub use join::LogOffer;
 pub use lease::Lease;
 pub use meta::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
 pub use meta_format::{MetaError, VERSION as META_VERSION, decode_meta, encode_meta};
@@ -60,7 +62,7 @@ pub enum Command {
     },
     /// Discard the whole log, the derived state and the base.
     DropBase,
-    /// Begin the log at the end of a base that is now complete.
+    /// Begin the log at the end of a base that is now complete, or where a peer has offered.
     BeginLog {
         at: Lsn,
     },

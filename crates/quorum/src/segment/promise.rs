@@ -79,7 +79,10 @@ impl SegmentMachine {
     pub fn log_drained(&mut self, scl: Lsn) -> Vec<Command> {
         assert!(self.draining, "no promise waits for the log");
         self.draining = false;
-        self.advance_scl(scl);
+        // A log that was begun for a base that was never persisted does not count.
+        if self.meta.base.is_some() {
+            self.advance_scl(scl);
+        }
         // There is a Start here only if the promise was repeated, because a new promise discards it.
         self.adopt_reached_entries();
         let meta = self.recorded();

@@ -107,6 +107,20 @@ pub fn remove_replaced(root: &Path) -> Result<(), DerivedError> {
     remove_others(root, &[STORE_PREFIX, COPY_PREFIX])
 }
 
+/// Removes all stores, beginning with the name of the complete one.
+///
+/// # Errors
+/// The disk fails.
+pub fn remove_all(root: &Path) -> Result<(), DerivedError> {
+    let path = root.join(CURRENT);
+    match fs::remove_file(&path) {
+        Ok(()) => sync_directory(root)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => make_directory(root)?,
+        Err(error) => return Err(io_error("removing", &path, &error)),
+    }
+    remove_replaced(root)
+}
+
 impl Import {
     /// Begins an import, after removing what an unfinished one left.
     ///
