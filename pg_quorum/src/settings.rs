@@ -104,7 +104,7 @@ pub fn define() {
     );
     GucRegistry::define_string_guc(
         c"pg_quorum.volume",
-        c"The volume's UUID. If it is empty, the volume that the nodes hold is used.",
+        c"The volume's UUID. If it is empty, the directory's own volume is used, or else the only one that the nodes keep.",
         c"The server refuses to start on any other volume.",
         &VOLUME,
         GucContext::Postmaster,

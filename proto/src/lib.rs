@@ -11,3 +11,6 @@ pub mod v1 {
 }
 
 pub use convert::WireError;
+
+/// The version of the protocol, which a node reports in its status.
+pub const VERSION: u64 = 2;

@@ -1,6 +1,6 @@
-//! The storage node: log, index and pages of a volume's segment, and the services that provide them.
+//! The storage node: log, index and pages of the segments of many volumes, and the services that provide them.
 //!
-//! * [`node`]: a whole node: directory, segment, services, tasks
+//! * [`node`]: a whole node: directory, segments, services, tasks
 //! * [`segment`]: the quorum's rules, applied to log and metadata
 //! * [`log`]: the hot log
 //! * [`derived`]: what follows from the log: pages and everything else, as of an LSN

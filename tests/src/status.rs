@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-/// The status of one node. Fields that are missing, because the node cannot be reached or keeps no volume, have their
+/// The status of one segment. Fields that are missing, because the node cannot be reached or has no segment, have their
 /// defaults.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -10,6 +10,7 @@ pub struct NodeStatus {
     pub node: Option<String>,
     pub address: String,
     pub state: Option<String>,
+    pub segment: Option<String>,
     pub volume: Option<String>,
     pub message: Option<String>,
     pub error: Option<String>,

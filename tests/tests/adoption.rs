@@ -220,9 +220,10 @@ fn assert_repeated_cleanly(cluster: &Cluster) {
 
 /// Returns the directories of a node's imports. Each exists from the beginning of its import.
 fn imported_stores(node: &NodeProcess) -> Vec<OsString> {
-    let Ok(entries) = std::fs::read_dir(node.data().join("derived")) else {
-        return Vec::new();
-    };
+    let segments = node.segment_dirs().into_iter();
+    let entries = segments
+        .flat_map(|dir| std::fs::read_dir(dir.join("derived")))
+        .flatten();
     let names = entries.map(|entry| entry.expect("an entry").file_name());
     names
         .filter(|name| name.to_string_lossy().starts_with("store-"))
@@ -268,7 +269,7 @@ fn assert_refused_for_another_state(server: &Server) {
         "last checkpoint of this directory is at 0/",
         "is durable up to 0/",
         "quorumctl compute create -D",
-        "quorumd --data",
+        "quorumctl volume create",
         "Nothing was changed",
     ] {
         assert!(said.contains(words), "no {words:?} in:\n{said}");

@@ -240,7 +240,7 @@ fn a_node_whose_page_store_is_damaged_votes_at_once_and_copies_its_pages_from_an
         fork: ForkNumber::Main,
     };
     cluster.stop_node(DAMAGED);
-    let derived = cluster.nodes[DAMAGED].data().join("derived");
+    let derived = cluster.nodes[DAMAGED].segment_dir().join("derived");
     for file in files_below(&derived) {
         if file.components().any(|part| part.as_os_str() == "keyspaces") {
             flip_a_byte_in_the_middle(&file);
@@ -312,7 +312,7 @@ fn wait_until_pages_are_made(cluster: &Cluster, client: &mut Client) {
 
 /// Flips a bit in every stored image of the given pages, on a stopped node.
 fn rot(cluster: &Cluster, index: usize, keys: &[PageKey]) {
-    let derived = cluster.nodes[index].data().join("derived");
+    let derived = cluster.nodes[index].segment_dir().join("derived");
     let current = fs::read_to_string(derived.join("CURRENT")).expect("the store's name");
     let directory = derived.join(current.trim_end());
     let store = FjallStore::open(&directory, &FjallSettings::default()).expect("open the store");

@@ -297,7 +297,7 @@ fn a_slot_that_reached_one_node_does_not_appear_after_a_later_failover() {
     let files: Vec<_> = cluster
         .nodes
         .iter()
-        .map(|node| node.data().join("slots"))
+        .map(|node| node.segment_dir().join("slots"))
         .collect();
     let agreed = || {
         let read = |file| fs::read(file).ok();
@@ -327,7 +327,7 @@ fn a_slot_that_reached_one_node_does_not_appear_after_a_later_failover() {
 fn nodes_keep_the_log_for_a_slot_until_it_is_dropped() {
     let (mut cluster, mut client) = start("slots-log");
     let first_file = |cluster: &Cluster, node: usize| {
-        let entries = fs::read_dir(cluster.nodes[node].data().join("log")).expect("list the log");
+        let entries = fs::read_dir(cluster.nodes[node].segment_dir().join("log")).expect("list the log");
         entries.flatten().map(|entry| entry.file_name()).min()
     };
     let first = first_file(&cluster, 0);

@@ -9,9 +9,9 @@ use types::VolumeId;
 /// The nodes' addresses, and how to reach them.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// `host:port` of each node.
+    /// `host:port` of each node. Spare nodes may be among them.
     pub nodes: Vec<String>,
-    /// Refuse nodes that keep another volume.
+    /// The volume to use. `None`: the only one that the nodes keep.
     pub volume: Option<VolumeId>,
     pub transport: Transport,
 }
@@ -53,7 +53,7 @@ impl Default for Timeouts {
 /// Why a configuration cannot be used.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 pub enum ConfigError {
-    #[error("no nodes configured: expected the six addresses as host:port,host:port,…")]
+    #[error("no nodes configured: expected their addresses as host:port,host:port,…")]
     NoNodes,
     #[error("invalid address \"{0}\": expected host:port, such as 10.0.0.1:7101")]
     BadAddress(String),

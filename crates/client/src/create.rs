@@ -1,147 +1,198 @@
-//! Creates a volume from unassigned nodes.
+//! Creates a volume: chooses six nodes, and makes a segment on each of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use proto::v1;
-use quorum::segment::{CreateRequest, SegmentState};
-use types::{Membership, SegmentMember, VolumeId, Way};
+use quorum::segment::CreateRequest;
+use types::{AzName, Membership, SegmentMember, VolumeId, VolumeName, Way};
 
-use crate::channel::NodeClient;
-use crate::error::within;
-use crate::probe::{WaitFor, probe_nodes};
-use crate::{CallError, ClientConfig, ConfigError, NodeReport, NodeStatus, Timeouts};
+use crate::locate::locate;
+use crate::probe::{WaitFor, probe_addresses};
+use crate::{
+    CallError, ClientConfig, ConfigError, LocateError, NodeAdmin, NodeReport, NodeStatus, VolumeList,
+};
 
-/// The number of nodes in a volume: two in each of three availability zones.
-const NODES: usize = 6;
+const ZONES: usize = 3;
+const MEMBERS_PER_ZONE: usize = 2;
+/// The number of a volume's members while none is being replaced.
+pub(crate) const MEMBERS: usize = ZONES * MEMBERS_PER_ZONE;
 
 /// Why no volume was created.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CreateError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("a volume needs {NODES} nodes, but {0} addresses are configured")]
-    NotSix(usize),
+    #[error("a volume needs {MEMBERS} nodes, but {0} addresses are configured")]
+    TooFewAddresses(usize),
     #[error("a new volume needs all six nodes:\n{}", .0.join("\n"))]
     NotReady(Vec<String>),
+    #[error("a new volume needs two nodes in each of three zones:\n{}", .0.join("\n"))]
+    TooFewZones(Vec<String>),
     #[error("two addresses lead to the same node, {0}")]
     SameNode(String),
+    #[error("volume {0} already exists")]
+    Exists(String),
 }
 
-/// Makes the configured nodes members of a new volume, which has no content yet. The next steps are
-/// [`crate::take_volume`], which finds the volume empty, and [`crate::import_base`].
+/// A node that can take a segment.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    address: &'a str,
+    status: &'a NodeStatus,
+}
+
+/// Creates a volume without content, under the configured UUID or a random one. The next steps are [`crate::take_volume`],
+/// which finds the volume empty, and [`crate::import_base`]. The system identifier may be
+/// [`quorum::segment::ANY_CLUSTER`].
 ///
-/// Nodes that became members in an earlier attempt for the same cluster can be made members again, as long as none of
-/// them has a complete base.
+/// If six nodes are configured, they become the members. If there are more, the emptiest two of each zone do.
 ///
 /// # Errors
-/// See [`CreateError`]. Nothing was changed unless a node failed midway. In that case, repeat the call.
+/// See [`CreateError`]. If a node failed midway, a call for the same UUID replaces the remains.
 pub async fn create_volume(
     config: &ClientConfig,
     system_identifier: u64,
+    name: Option<&VolumeName>,
     progress: &dyn Fn(&str),
 ) -> Result<VolumeId, CreateError> {
-    if config.nodes.len() != NODES {
-        return Err(CreateError::NotSix(config.nodes.len()));
+    if config.nodes.len() < MEMBERS {
+        return Err(CreateError::TooFewAddresses(config.nodes.len()));
     }
-    let nodes = config
-        .nodes
-        .iter()
-        .map(|address| NodeClient::new(address, &config.transport))
-        .collect::<Result<Vec<_>, _>>()?;
-    let reports = probe_nodes(&nodes, &config.transport.timeouts, WaitFor::All).await;
-    let problems: Vec<String> = reports.iter().filter_map(problem).collect();
-    if !problems.is_empty() {
-        return Err(CreateError::NotReady(problems));
+    let former_name = match config.volume {
+        Some(_) => remove_remains(config).await?,
+        None => None,
+    };
+    let name = name.or(former_name.as_ref());
+    let mut reports = probe_addresses(config, None, WaitFor::Most).await?;
+    if place(&reports).is_err() {
+        reports = probe_addresses(config, None, WaitFor::All).await?;
     }
-    let membership = membership(&reports)?;
+    if let Some(other) = name.and_then(|name| VolumeList::of(&reports).named(name).0.pop()) {
+        return Err(CreateError::Exists(other.to_string()));
+    }
+    let chosen = place(&reports)?;
     let volume = config.volume.unwrap_or_else(VolumeId::random);
-    progress(&format!("creating volume {volume} on {}", names(&membership)));
-    let answers = join_all(nodes.iter().zip(&membership.members).map(|(node, member)| {
-        let request = CreateRequest {
+    let names: Vec<&str> = chosen.iter().map(|node| node.status.node.0.as_str()).collect();
+    progress(&format!("creating volume {volume} on {}", names.join(", ")));
+    let admins = chosen
+        .iter()
+        .map(|node| NodeAdmin::new(node.address, &config.transport));
+    let admins = admins.collect::<Result<Vec<_>, _>>()?;
+    let created = join_all(admins.iter().map(|admin| admin.new_segment(volume, name, 0))).await;
+    let members = chosen
+        .iter()
+        .zip(all_of(&chosen, created)?)
+        .map(|(node, segment)| SegmentMember {
+            segment,
+            node: node.status.node.clone(),
+            az: node.status.az.clone(),
+            address: node.address.to_owned(),
+            way: Way::Stays,
+        });
+    let membership = Membership::first(members.collect());
+    let assigned = admins.iter().zip(&membership.members).map(|(admin, member)| {
+        admin.assign_segment(CreateRequest {
             volume,
             system_identifier,
             membership: membership.clone(),
             segment: member.segment,
-        };
-        create_on(node, request, &config.transport.timeouts)
-    }))
-    .await;
-    let problems: Vec<String> = membership
-        .members
-        .iter()
-        .zip(answers)
-        .filter_map(|(member, answer)| {
-            Some(format!("{} ({}) {}", member.node, member.address, answer.err()?))
         })
-        .collect();
-    match problems.is_empty() {
-        true => Ok(volume),
-        false => Err(CreateError::NotReady(problems)),
-    }
+    });
+    all_of(&chosen, join_all(assigned).await)?;
+    Ok(volume)
 }
 
-async fn create_on(node: &NodeClient, request: CreateRequest, timeouts: &Timeouts) -> Result<(), CallError> {
-    let patience = timeouts.connect + timeouts.request;
-    let reply = within(
-        patience,
-        node.admin().create_volume(v1::CreateVolumeRequest::from(request)),
-    )
-    .await?;
-    match reply.refused {
-        Some(refused) => Err(CallError::refusal(refused)),
-        None => Ok(()),
-    }
-}
-
-/// Returns the reason why the node cannot become a member, if there is one.
-fn problem(report: &NodeReport) -> Option<String> {
-    let status = match &report.outcome {
-        Err(error) => return Some(format!("{} {error}", report.address)),
-        Ok(status) => status,
+/// Deletes the segments of an interrupted attempt to create the configured volume. Returns the name that it had.
+async fn remove_remains(config: &ClientConfig) -> Result<Option<VolumeName>, CreateError> {
+    let located = match locate(config, None, None, WaitFor::Most).await {
+        Ok(located) if located.is_unfinished() => located,
+        Ok(located) => return Err(CreateError::Exists(located.volume.to_string())),
+        Err(LocateError::Config(error)) => return Err(error.into()),
+        Err(LocateError::TooFewAnswers(problems)) => return Err(CreateError::NotReady(problems)),
+        Err(LocateError::NoVolume | LocateError::OtherVolume { .. } | LocateError::SeveralVolumes(_)) => {
+            return Ok(None);
+        }
     };
-    let name = format!("{} ({})", status.node, report.address);
-    match status.state {
-        SegmentState::Unassigned | SegmentState::Importing => None,
-        SegmentState::Promised | SegmentState::Active if status.base.is_none() => None,
-        SegmentState::Damaged => Some(format!("{name} is damaged: {}", status.message)),
-        SegmentState::Promised | SegmentState::Active | SegmentState::ReadOnly => Some(match status.volume {
-            Some(volume) => format!("{name} already belongs to volume {volume}"),
-            None => format!("{name} {}", status.message),
-        }),
+    for report in &located.reports {
+        let admin = NodeAdmin::new(&report.address, &config.transport)?;
+        for status in report.segments() {
+            let deleted = admin.delete_empty_segment(located.volume, status.segment).await;
+            deleted.map_err(|error| CreateError::NotReady(vec![format!("{} {error}", report.address)]))?;
+        }
     }
+    Ok(located.name().cloned())
 }
 
-fn membership(reports: &[NodeReport]) -> Result<Membership, CreateError> {
-    let mut seen = BTreeSet::new();
-    let members = reports
-        .iter()
-        .filter_map(|report| Some((report, report.status()?)))
-        .map(|(report, status)| {
-            if !seen.insert(status.segment) {
-                return Err(CreateError::SameNode(status.node.to_string()));
+/// Returns the answers of the chosen nodes, if all of them have succeeded.
+fn all_of<T>(chosen: &[Candidate<'_>], answers: Vec<Result<T, CallError>>) -> Result<Vec<T>, CreateError> {
+    let problems = chosen.iter().zip(&answers).filter_map(|(node, answer)| {
+        Some(format!(
+            "{} ({}) {}",
+            node.status.node,
+            node.address,
+            answer.as_ref().err()?
+        ))
+    });
+    let error = CreateError::NotReady(problems.collect());
+    answers.into_iter().collect::<Result<_, _>>().or(Err(error))
+}
+
+/// Chooses the members' nodes, in the order of the reports.
+fn place(reports: &[NodeReport]) -> Result<Vec<Candidate<'_>>, CreateError> {
+    let (mut candidates, mut problems, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for NodeReport { address, outcome } in reports {
+        match outcome {
+            Err(error) => problems.push(format!("{address} {error}")),
+            Ok(status) if status.is_draining => {
+                problems.push(format!("{} ({address}) is draining", status.node))
             }
-            Ok(member(report, status))
-        })
-        .collect::<Result<Vec<_>, _>>()?;
-    Ok(Membership::first(members))
-}
-
-fn member(report: &NodeReport, status: &NodeStatus) -> SegmentMember {
-    SegmentMember {
-        segment: status.segment,
-        node: status.node.clone(),
-        az: status.az.clone(),
-        address: report.address.clone(),
-        way: Way::Stays,
+            Ok(status) => {
+                if !seen.insert((&status.az, &status.node)) {
+                    return Err(CreateError::SameNode(status.node.to_string()));
+                }
+                candidates.push(Candidate { address, status });
+            }
+        }
     }
+    if reports.len() == MEMBERS {
+        return if problems.is_empty() {
+            Ok(candidates)
+        } else {
+            Err(CreateError::NotReady(problems))
+        };
+    }
+    let chosen = emptiest_of_each_zone(candidates.clone());
+    if chosen.len() < MEMBERS {
+        let ready = |node: &Candidate<'_>| {
+            format!(
+                "{} ({}) is ready in zone {}",
+                node.status.node, node.address, node.status.az
+            )
+        };
+        problems.extend(candidates.iter().map(ready));
+        return Err(CreateError::TooFewZones(problems));
+    }
+    candidates.retain(|node| chosen.contains(&node.address));
+    Ok(candidates)
 }
 
-fn names(membership: &Membership) -> String {
-    let names: Vec<&str> = membership
-        .members
+/// Returns the addresses of the emptiest two nodes of each zone, for the three zones in which these have most room.
+fn emptiest_of_each_zone(mut candidates: Vec<Candidate<'_>>) -> Vec<&str> {
+    // Free space counts in whole gigabytes, so that volumes that are still empty spread over the nodes as well.
+    let most = candidates
         .iter()
-        .map(|member| member.node.0.as_str())
-        .collect();
-    names.join(", ")
+        .map(|node| node.status.free_bytes)
+        .max()
+        .unwrap_or(0);
+    candidates.sort_by_key(|node| ((most - node.status.free_bytes) >> 30, node.status.segments.len()));
+    let mut zones: BTreeMap<&AzName, Vec<&str>> = BTreeMap::new();
+    let mut chosen = Vec::new();
+    for node in candidates {
+        let zone = zones.entry(&node.status.az).or_default();
+        zone.push(node.address);
+        if zone.len() == MEMBERS_PER_ZONE && chosen.len() < MEMBERS {
+            chosen.extend_from_slice(zone);
+        }
+    }
+    chosen
 }

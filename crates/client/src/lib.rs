@@ -2,6 +2,8 @@
 //!
 //! * [`probe`]: queries the status of each address
 //! * [`create_volume`], [`import_base`]: create a volume and its first content
+//! * [`VolumeList`], [`locate_volume`], [`delete_volume`]: list volumes, find the members of one, delete one
+//! * [`NodeAdmin`]: creates and removes single segments
 //! * [`take_volume`]: takes a volume under a new epoch and returns an [`Attachment`]
 //! * [`renew_volume`]: gets a later epoch for the writer that holds the volume
 //! * [`Appender`]: appends the log under that epoch
@@ -13,15 +15,18 @@
 //! Everything runs on the caller's tokio runtime, which may be a current-thread one. A connection's tasks live on the
 //! runtime that created it, so an appender and a page reader on two runtimes share nothing.
 
+mod admin;
 mod appender;
 mod channel;
 mod config;
 mod create;
+mod delete;
 mod error;
 mod import;
 mod import_pace;
 mod join;
 mod keep_readable;
+mod locate;
 mod observe;
 mod pages;
 mod probe;
@@ -30,16 +35,20 @@ mod state;
 mod status;
 mod succession;
 mod take;
+mod volumes;
 
+pub use admin::NodeAdmin;
 pub use appender::{
     AppendLimits, Appender, Durability, LaneState, LatencyStats, NoWalSource, SegmentStats, WalBatch,
     WalSource, WalSourceError,
 };
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use create::{CreateError, create_volume};
+pub use delete::{DeleteError, Deleted, delete_volume};
 pub use error::CallError;
 pub use import::{ImportError, Imported, Source, import_base};
 pub use keep_readable::{KeptAt, PositionKeeper};
+pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
 pub use observe::{HeldReadPoint, ObserveError, observe_volume};
 pub use pages::{PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, UnchangedRequest};
 pub use probe::{NodeReport, probe};
@@ -49,8 +58,9 @@ pub use state::{
     ImageEvent, ImageReader, StateError, WalChunk, WalReader, compute_image, control_file, read_wal,
     redo_point,
 };
-pub use status::{NodeCounters, NodeStatus};
+pub use status::{NodeStatus, SegmentCounters, SegmentStatus};
 pub use succession::{Announcer, NoQuorum, ServerList, lease_clock};
 pub use take::{
     EmptyVolume, OwnFiles, ReadyVolume, TakeError, TakeRequest, Taken, renew_volume, take_volume,
 };
+pub use volumes::{ListedVolume, VolumeList};

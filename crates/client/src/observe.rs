@@ -1,30 +1,27 @@
 //! Reads a volume without taking it, under the epoch that its writer has started, or had started when it stopped.
 
-use std::collections::BTreeSet;
-
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::v1;
 use quorum::QuorumSet;
 use tonic::Streaming;
-use types::{ComputeId, Lsn, Owner, SegmentMember, VolumeId};
+use types::{ComputeId, Lsn, Owner, SegmentMember, Way};
 
 use crate::channel::NodeClient;
 use crate::error::within;
-use crate::probe::{WaitFor, probe_addresses};
-use crate::{Attachment, CallError, ClientConfig, ConfigError, NodeStatus, Timeouts, Transport};
+use crate::locate::locate;
+use crate::probe::WaitFor;
+use crate::{
+    Attachment, CallError, ClientConfig, ConfigError, LocateError, SegmentStatus, Timeouts, Transport,
+};
 
 /// Why a volume cannot be read.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ObserveError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("the nodes keep no volume")]
-    NoVolume,
-    #[error("the nodes keep another volume: {0}")]
-    OtherVolume(VolumeId),
-    #[error("the nodes keep several volumes; name one")]
-    SeveralVolumes,
+    #[error(transparent)]
+    NotFound(LocateError),
     /// What each node reported.
     #[error("too few storage nodes answered to determine where the volume ends:\n{}", .0.join("\n"))]
     NoReadQuorum(Vec<String>),
@@ -40,41 +37,25 @@ pub enum ObserveError {
 /// # Errors
 /// See [`ObserveError`].
 pub async fn observe_volume(config: &ClientConfig) -> Result<Attachment, ObserveError> {
-    let reports = probe_addresses(config, WaitFor::Most).await?;
-    let said = reports.iter().map(|report| match &report.outcome {
-        Ok(status) => format!("{} ({}) is {:?}", status.node, report.address, status.state),
-        Err(error) => format!("{} {error}", report.address),
-    });
-    let few = || ObserveError::NoReadQuorum(said.clone().collect());
-    let members: Vec<(&str, &NodeStatus)> = reports
-        .iter()
-        .filter_map(|report| Some((report.address.as_str(), report.status()?)))
-        .filter(|(_, status)| status.volume.is_some())
-        .filter(|(_, status)| config.volume.is_none_or(|wanted| status.volume == Some(wanted)))
+    let located = locate(config, None, None, WaitFor::Most)
+        .await
+        .map_err(|error| match error {
+            LocateError::TooFewAnswers(problems) => ObserveError::NoReadQuorum(problems),
+            error => ObserveError::NotFound(error),
+        })?;
+    let few = || ObserveError::NoReadQuorum(located.describe());
+    // A segment that cannot be opened knows nothing.
+    let members: Vec<(&str, &SegmentStatus)> = located
+        .members()
+        .filter(|(_, status)| status.membership.is_some())
         .collect();
-    let volumes: BTreeSet<_> = members.iter().filter_map(|(_, status)| status.volume).collect();
-    if volumes.len() > 1 {
-        return Err(ObserveError::SeveralVolumes);
-    }
-    let (Some(volume), Some((_, latest))) = (
-        volumes.first().copied(),
-        members
-            .iter()
-            .filter(|(_, status)| can_be_held(status, &members))
-            .max_by_key(|(_, status)| (status.started, status.vdl)),
-    ) else {
-        if reports.iter().any(|report| report.outcome.is_err()) {
-            return Err(few());
-        }
-        let mut kept = reports.iter().filter_map(|report| report.status()?.volume);
-        let other = kept.find(|volume| !volumes.contains(volume));
-        return Err(other.map_or(ObserveError::NoVolume, ObserveError::OtherVolume));
-    };
-    let (Some(mut membership), Some(facts), Some(base)) =
-        (latest.membership.clone(), latest.facts, latest.base)
-    else {
-        return Err(few());
-    };
+    let (_, latest) = members
+        .iter()
+        .filter(|(_, status)| can_be_held(status, &members))
+        .max_by_key(|(_, status)| (status.started, status.vdl))
+        .ok_or_else(few)?;
+    let (facts, base) = latest.facts.zip(latest.base).ok_or_else(few)?;
+    let (volume, mut membership) = (located.volume, located.membership.clone());
     let is_enough = QuorumSet::of(&membership)
         .is_read_quorum(|segment| members.iter().any(|(_, status)| status.segment == segment));
     if !is_enough {
@@ -100,15 +81,18 @@ pub async fn observe_volume(config: &ClientConfig) -> Result<Attachment, Observe
     })
 }
 
-/// Whether a write quorum can have started the epoch that this segment reports, counting silent segments as if they
-/// had. Otherwise the epoch is left over from a failed attempt. A VDL above the end of every log is wrong.
-fn can_be_held(status: &NodeStatus, members: &[(&str, &NodeStatus)]) -> bool {
+/// Whether a write quorum can have started the epoch that this segment reports, counting silent and joining segments
+/// as if they had. Otherwise the epoch is left over from a failed attempt. A VDL above the end of every log is wrong.
+fn can_be_held(status: &SegmentStatus, members: &[(&str, &SegmentStatus)]) -> bool {
     let Some(membership) = &status.membership else {
         return false;
     };
     let has_or_may_have = |segment| {
         let answer = members.iter().find(|(_, other)| other.segment == segment);
-        answer.is_none_or(|(_, other)| other.started >= status.started)
+        let joins = membership
+            .member(segment)
+            .is_some_and(|member| member.way == Way::Joins);
+        joins || answer.is_none_or(|(_, other)| other.started >= status.started)
     };
     QuorumSet::of(membership).is_write_quorum(has_or_may_have)
         && members.iter().any(|(_, other)| other.scl >= status.vdl)

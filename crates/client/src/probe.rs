@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use proto::convert::uuid_to_wire;
 use proto::v1;
 use quorum::write_quorum;
+use types::{SegmentId, VolumeId};
 
 use crate::channel::NodeClient;
+use crate::create::MEMBERS;
 use crate::error::within;
-use crate::{CallError, ClientConfig, ConfigError, NodeStatus, Timeouts};
+use crate::{CallError, ClientConfig, ConfigError, NodeStatus, SegmentStatus, Timeouts};
 
 /// The answer from one address.
 #[derive(Clone, Debug)]
@@ -22,14 +25,24 @@ impl NodeReport {
     pub fn status(&self) -> Option<&NodeStatus> {
         self.outcome.as_deref().ok()
     }
+
+    /// Returns the reported segments, and none if the node has not answered.
+    pub fn segments(&self) -> &[SegmentStatus] {
+        self.status().map_or(&[], |status| &status.segments)
+    }
+
+    pub fn segment(&self, segment: SegmentId) -> Option<&SegmentStatus> {
+        self.status()?.segment(segment)
+    }
 }
 
-/// Queries all addresses at the same time. This takes as long as the slowest answer, or the timeouts.
+/// Queries all addresses at the same time. This takes as long as the slowest answer, or the timeouts. If the
+/// configuration names a volume, the nodes open and report only its segments.
 ///
 /// # Errors
 /// Only if an address is invalid. A node that does not answer is part of the result.
 pub async fn probe(config: &ClientConfig) -> Result<Vec<NodeReport>, ConfigError> {
-    probe_addresses(config, WaitFor::All).await
+    probe_addresses(config, config.volume, WaitFor::All).await
 }
 
 /// Queries all addresses, and waits for these answers.
@@ -38,6 +51,7 @@ pub async fn probe(config: &ClientConfig) -> Result<Vec<NodeReport>, ConfigError
 /// As for [`probe`].
 pub(crate) async fn probe_addresses(
     config: &ClientConfig,
+    volume: Option<VolumeId>,
     wait_for: WaitFor,
 ) -> Result<Vec<NodeReport>, ConfigError> {
     let nodes = config
@@ -45,7 +59,7 @@ pub(crate) async fn probe_addresses(
         .iter()
         .map(|address| NodeClient::new(address, &config.transport))
         .collect::<Result<Vec<_>, _>>()?;
-    Ok(probe_nodes(&nodes, &config.transport.timeouts, wait_for).await)
+    Ok(probe_nodes(&nodes, volume, &config.transport.timeouts, wait_for).await)
 }
 
 /// Which answers to wait for.
@@ -53,23 +67,24 @@ pub(crate) async fn probe_addresses(
 pub(crate) enum WaitFor {
     /// All of them, as long as the timeouts allow.
     All,
-    /// Those of more than half of the nodes. The others get only a moment longer, because a node that hangs must not
-    /// hold up a start.
+    /// Those of more than half of the nodes, or of six. The others get only a moment longer, because a node that hangs
+    /// must not hold up a start.
     Most,
 }
 
 /// How long to wait for the other nodes after most have answered.
-const GRACE: Duration = Duration::from_millis(500);
+pub(crate) const GRACE: Duration = Duration::from_millis(500);
 
 pub(crate) async fn probe_nodes(
     nodes: &[NodeClient],
+    volume: Option<VolumeId>,
     timeouts: &Timeouts,
     wait_for: WaitFor,
 ) -> Vec<NodeReport> {
     let mut answers: FuturesUnordered<_> = nodes
         .iter()
         .enumerate()
-        .map(|(index, node)| async move { (index, status(node, timeouts).await) })
+        .map(|(index, node)| async move { (index, status(node, volume, timeouts).await) })
         .collect();
     let silent = || Err(CallError::TimedOut(GRACE));
     let mut outcomes: Vec<Result<NodeStatus, CallError>> = nodes.iter().map(|_| silent()).collect();
@@ -78,7 +93,7 @@ pub(crate) async fn probe_nodes(
     while let Ok(Some((index, outcome))) = tokio::time::timeout(patience, answers.next()).await {
         answered += usize::from(outcome.is_ok());
         outcomes[index] = outcome;
-        if wait_for == WaitFor::Most && answered >= write_quorum(nodes.len()) {
+        if wait_for == WaitFor::Most && answered >= write_quorum(nodes.len()).min(MEMBERS) {
             patience = GRACE;
         }
     }
@@ -89,8 +104,13 @@ pub(crate) async fn probe_nodes(
     reports.collect()
 }
 
-pub(crate) async fn status(node: &NodeClient, timeouts: &Timeouts) -> Result<NodeStatus, CallError> {
+pub(crate) async fn status(
+    node: &NodeClient,
+    volume: Option<VolumeId>,
+    timeouts: &Timeouts,
+) -> Result<NodeStatus, CallError> {
     let patience = timeouts.connect + timeouts.request;
-    let reply = within(patience, node.segment().status(v1::StatusRequest {})).await?;
+    let volume = volume.map(|volume| uuid_to_wire(volume.0)).unwrap_or_default();
+    let reply = within(patience, node.segment().status(v1::StatusRequest { volume })).await?;
     Ok(reply.try_into()?)
 }

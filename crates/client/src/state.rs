@@ -13,11 +13,11 @@ pub use wal::{WalChunk, WalReader, read_wal};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use types::{Epoch, Lsn, SegmentMember};
+use types::{Epoch, Lsn, SegmentMember, VolumeId};
 
 use crate::channel::NodeClient;
 use crate::probe::{WaitFor, probe_nodes};
-use crate::{Attachment, ConfigError, NodeReport, Timeouts, Transport};
+use crate::{Attachment, ConfigError, LocateError, Timeouts, Transport};
 
 /// How long to pause before asking the segments again when all of them have failed.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -29,8 +29,8 @@ pub enum StateError {
     Config(#[from] ConfigError),
     #[error("no storage node could answer:\n{}", .0.join("\n"))]
     NoAnswer(Vec<String>),
-    #[error("the nodes keep no volume")]
-    NoVolume,
+    #[error(transparent)]
+    NotFound(#[from] LocateError),
     #[error("the log has no checkpoint record at {0}")]
     NoCheckpoint(Lsn),
     #[error("the volume's log cannot be read: {0}")]
@@ -41,6 +41,7 @@ pub enum StateError {
 /// started the epoch come first.
 struct Rotation {
     segments: Vec<(SegmentMember, NodeClient)>,
+    volume: VolumeId,
     epoch: Epoch,
     timeouts: Timeouts,
     is_ordered: bool,
@@ -60,6 +61,7 @@ impl Rotation {
         Ok(Rotation {
             waiting: VecDeque::new(),
             segments,
+            volume: attachment.volume,
             epoch: attachment.epoch,
             timeouts: transport.timeouts,
             is_ordered: false,
@@ -88,11 +90,13 @@ impl Rotation {
 
     async fn order(&self) -> VecDeque<usize> {
         let nodes: Vec<NodeClient> = self.segments.iter().map(|(_, node)| node.clone()).collect();
-        let reports = probe_nodes(&nodes, &self.timeouts, WaitFor::Most).await;
-        let has_started =
-            |report: &NodeReport| report.status().is_some_and(|status| status.started == self.epoch);
+        let reports = probe_nodes(&nodes, Some(self.volume), &self.timeouts, WaitFor::Most).await;
+        let has_started = |index: usize| {
+            let status = reports[index].segment(self.segments[index].0.segment);
+            status.is_some_and(|status| status.started == self.epoch)
+        };
         let mut order: Vec<usize> = (0..nodes.len()).collect();
-        order.sort_by_key(|index| !has_started(&reports[*index]));
+        order.sort_by_key(|index| !has_started(*index));
         order.into()
     }
 

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use proto::convert::{history_from_wire, optional_epoch, uuid_from_wire};
 use proto::{WireError, v1};
-use quorum::segment::{Holder, SegmentState};
+use quorum::segment::{ANY_CLUSTER, Holder, SegmentState};
 use types::{
     AzName, Base, ClusterFacts, Epoch, History, Lsn, Membership, NodeName, Owner, SegmentId, VolumeId,
+    VolumeName,
 };
 
 /// A node's answer to Status.
@@ -14,10 +15,34 @@ use types::{
 pub struct NodeStatus {
     pub node: NodeName,
     pub az: AzName,
-    /// Generated when the directory was formatted.
+    pub free_bytes: u64,
+    /// Whether the node refuses new segments.
+    pub is_draining: bool,
+    /// The segments of the requested volume, or all that the client may read. Not all of them need to be members.
+    pub segments: Vec<SegmentStatus>,
+    /// Whether the node keeps volumes that `segments` leaves out.
+    pub has_other_volumes: bool,
+}
+
+impl NodeStatus {
+    pub fn segment(&self, segment: SegmentId) -> Option<&SegmentStatus> {
+        self.segments.iter().find(|status| status.segment == segment)
+    }
+}
+
+/// The status of one segment.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SegmentStatus {
+    pub node: NodeName,
+    pub az: AzName,
     pub segment: SegmentId,
-    /// `None` until the segment becomes a member of a volume.
+    /// `None` if the directory is too damaged to show it.
     pub volume: Option<VolumeId>,
+    pub volume_name: Option<VolumeName>,
+    /// `None` as long as any cluster may be imported.
+    pub system_identifier: Option<u64>,
+    /// A closed segment reports only its metadata and its sizes. Asking for its volume opens it.
+    pub is_closed: bool,
     pub state: SegmentState,
     /// A human-readable reason for the state.
     pub message: String,
@@ -41,12 +66,12 @@ pub struct NodeStatus {
     pub floor_lsn: Lsn,
     /// Nodes of members that were away so long that this node's log can no longer complete theirs.
     pub left_behind: Vec<NodeName>,
-    pub counters: NodeCounters,
+    pub counters: SegmentCounters,
 }
 
-/// What a node has counted since it started, and its disk usage.
+/// What a segment has counted since it was opened, and its disk usage.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct NodeCounters {
+pub struct SegmentCounters {
     pub log_bytes: u64,
     pub page_store_bytes: u64,
     pub pages_served: u64,
@@ -64,8 +89,34 @@ impl TryFrom<v1::StatusReply> for NodeStatus {
     type Error = WireError;
 
     fn try_from(wire: v1::StatusReply) -> Result<NodeStatus, WireError> {
+        // An earlier version's answer would look like that of an empty node.
+        if wire.version < proto::VERSION {
+            return Err(WireError::OutOfRange {
+                what: "the node's protocol version",
+                value: wire.version,
+            });
+        }
+        let segments = wire.segments.into_iter().map(SegmentStatus::try_from);
         Ok(NodeStatus {
+            node: NodeName(wire.node),
+            az: AzName(wire.az),
+            free_bytes: wire.free_bytes,
+            is_draining: wire.is_draining,
+            segments: segments.collect::<Result<_, _>>()?,
+            has_other_volumes: wire.has_other_volumes,
+        })
+    }
+}
+
+impl TryFrom<v1::SegmentStatus> for SegmentStatus {
+    type Error = WireError;
+
+    fn try_from(wire: v1::SegmentStatus) -> Result<SegmentStatus, WireError> {
+        Ok(SegmentStatus {
             state: state(&wire)?,
+            volume_name: wire.volume_name.map(VolumeName::try_from).transpose()?,
+            system_identifier: Some(wire.system_identifier).filter(|cluster| *cluster != ANY_CLUSTER),
+            is_closed: wire.is_closed,
             segment: SegmentId(uuid_from_wire(&wire.segment, "the segment")?),
             volume: match wire.volume.is_empty() {
                 true => None,
@@ -95,7 +146,7 @@ impl TryFrom<v1::StatusReply> for NodeStatus {
             applied_lsn: Lsn(wire.applied_lsn),
             floor_lsn: Lsn(wire.floor_lsn),
             left_behind: wire.left_behind.into_iter().map(NodeName).collect(),
-            counters: NodeCounters {
+            counters: SegmentCounters {
                 log_bytes: wire.log_bytes,
                 page_store_bytes: wire.page_store_bytes,
                 pages_served: wire.pages_served,
@@ -110,7 +161,7 @@ impl TryFrom<v1::StatusReply> for NodeStatus {
     }
 }
 
-fn state(wire: &v1::StatusReply) -> Result<SegmentState, WireError> {
+fn state(wire: &v1::SegmentStatus) -> Result<SegmentState, WireError> {
     let unknown = WireError::OutOfRange {
         what: "the segment's state",
         value: u64::from(wire.state.unsigned_abs()),

@@ -50,6 +50,28 @@ impl NodeProcess {
         self.directory.join("data")
     }
 
+    /// Returns the directories of the node's segments.
+    pub fn segment_dirs(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(self.data().join("segments"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries
+            .map(|entry| entry.path())
+            .filter(|path| path.extension().is_none())
+            .collect()
+    }
+
+    /// Returns the directory of the node's only segment.
+    ///
+    /// # Panics
+    /// If the node has none, or several.
+    pub fn segment_dir(&self) -> PathBuf {
+        let mut dirs = self.segment_dirs();
+        assert_eq!(dirs.len(), 1, "the segments of {}: {dirs:?}", self.name);
+        dirs.remove(0)
+    }
+
     pub fn log(&self) -> PathBuf {
         self.directory.join("quorumd.log")
     }

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use tls::TlsFiles;
-use types::VolumeId;
 
 use crate::commands::{compute, failover, node, pki, replica, volume, wal};
 use crate::invocation::Invocation;
@@ -23,8 +22,8 @@ struct Cli {
     #[arg(long, env = "PG_QUORUM_NODES", global = true, value_name = "HOST:PORT,…")]
     nodes: Option<String>,
     /// The volume to use, if the nodes keep several
-    #[arg(long, global = true, value_name = "UUID")]
-    volume: Option<uuid::Uuid>,
+    #[arg(long, global = true, value_name = "UUID|NAME")]
+    volume: Option<String>,
     /// Certificates of the nodes' authority (PEM); requires --tls-cert and --tls-key [default: as set for these nodes
     /// with `pki use`, else connections in the clear]
     #[arg(long, env = "PG_QUORUM_TLS_CA", global = true, value_name = "FILE")]
@@ -48,7 +47,7 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Show or export the volume that the nodes keep
+    /// List, create, show, export and delete volumes
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
     /// Show the state of the storage nodes
@@ -91,9 +90,9 @@ fn run(cli: &Cli) -> Result<bool> {
         absolute(&cli.tls_key)?,
     )
     .context("--tls-ca, --tls-cert and --tls-key must be given together")?;
-    let context = Invocation {
+    let mut context = Invocation {
         nodes: cli.nodes.as_deref(),
-        volume: cli.volume.map(VolumeId),
+        volume: None,
         tls,
         token: absolute(&cli.token)?,
         json: cli.json,
@@ -103,6 +102,9 @@ fn run(cli: &Cli) -> Result<bool> {
         .build()
         .context("could not start the runtime")?;
     runtime.block_on(async {
+        if let Some(volume) = &cli.volume {
+            context.volume = Some(context.resolve_volume(volume).await.context("--volume")?);
+        }
         match &cli.command {
             Command::Volume(command) => volume::run(&context, command).await,
             Command::Wal(command) => wal::run(&context, command).await,

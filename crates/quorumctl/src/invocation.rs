@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
-use client::ClientConfig;
+use client::{ClientConfig, VolumeList};
 use tls::{Tls, TlsFiles};
 use token::TokenFile;
 use types::VolumeId;
@@ -67,6 +67,21 @@ impl Invocation<'_> {
             }
         }
         Ok(flags)
+    }
+
+    /// Returns the volume with this UUID or name. The nodes are asked only for a name.
+    pub async fn resolve_volume(&self, text: &str) -> Result<VolumeId> {
+        if let Ok(uuid) = uuid::Uuid::parse_str(text) {
+            return Ok(VolumeId(uuid));
+        }
+        let name = text.parse()?;
+        let volumes = VolumeList::query(&self.config()?).await?;
+        let named = volumes.named(&name);
+        match named.0.as_slice() {
+            [only] => Ok(only.volume),
+            [] => bail!("no volume is named {name}; the nodes that answer list {volumes}"),
+            _ => bail!("several volumes have this name; use a UUID: {named}"),
+        }
     }
 
     pub fn config(&self) -> Result<ClientConfig> {

@@ -40,7 +40,7 @@ pub async fn take(
 ) -> Result<HeldVolume> {
     let identity = load_identity(settings)?;
     let is_forced = pgdata::is_forced(&settings.pgdata);
-    let config = client_config(settings, &identity, reporter)?;
+    let mut config = client_config(settings, &identity, reporter)?;
     let request = TakeRequest {
         owner: Owner {
             compute: identity.compute,
@@ -62,7 +62,7 @@ pub async fn take(
     };
     let progress = |text: &str| reporter.log(text);
     let mut taken = take_volume(&config, request.clone(), &progress).await;
-    if let Err(TakeError::NoVolume { .. }) = &taken {
+    if let Err(TakeError::NoVolume { unfinished }) = taken {
         if cluster.contents != DirectoryContents::Cluster {
             let volume = identity
                 .volume
@@ -72,9 +72,9 @@ pub async fn take(
                 .detail("Nothing was changed.")
                 .hint("Check the addresses in pg_quorum.nodes. The files in this directory are only an incomplete cache and cannot be imported."));
         }
-        create_volume(&config, cluster.system_identifier, &progress)
-            .await
-            .map_err(|error| not_made(&error))?;
+        config.volume = config.volume.or(unfinished);
+        let created = create_volume(&config, cluster.system_identifier, None, &progress).await;
+        config.volume = Some(created.map_err(|error| not_made(&error))?);
         taken = take_volume(&config, request, &progress).await;
     }
     match taken {
@@ -149,17 +149,19 @@ fn no_tls(error: TlsError) -> Failure {
 
 fn not_made(error: &CreateError) -> Failure {
     match error {
-        CreateError::Config(_) | CreateError::NotSix(_) => wrong_nodes(error),
-        CreateError::NotReady(_) | CreateError::SameNode(_) => {
-            Failure::new(format!("could not create the volume: {error}"))
-                .hint("A new volume needs six nodes that do not belong to a volume yet. Check the nodes, and the addresses in pg_quorum.nodes.")
-        }
+        CreateError::Config(_) | CreateError::TooFewAddresses(_) => wrong_nodes(error),
+        CreateError::NotReady(_)
+        | CreateError::TooFewZones(_)
+        | CreateError::SameNode(_)
+        | CreateError::Exists(_) => Failure::new(format!("could not create the volume: {error}")).hint(
+            "A new volume needs six running nodes. Check the nodes, and the addresses in pg_quorum.nodes.",
+        ),
     }
 }
 
 fn wrong_nodes(error: &impl std::fmt::Display) -> Failure {
     Failure::new(format!("invalid value for pg_quorum.nodes: {error}"))
-        .hint("Name the six storage nodes: pg_quorum.nodes = 'host:port,host:port,…'")
+        .hint("Name at least six storage nodes: pg_quorum.nodes = 'host:port,host:port,…'")
 }
 
 /// Describes this server so that an operator can find it.
@@ -197,7 +199,7 @@ fn other_content(cluster: &LocalCluster, volume: VolumeId, vdl: Lsn) -> Failure 
             cluster.last_checkpoint
         ))
         .hint(
-            "To continue with the volume, create a new directory for it: quorumctl compute create -D NEWDIR. To import the state of this directory instead, name six new nodes in pg_quorum.nodes, each started with an empty directory: quorumd --data NEWDIR.",
+            "To continue with the volume, create a new directory for it: quorumctl compute create -D NEWDIR. To import the state of this directory instead, set pg_quorum.volume to a new volume: quorumctl volume create.",
         )
 }
 
@@ -205,11 +207,11 @@ fn explain(settings: &AttachSettings, cluster: &LocalCluster, error: &TakeError)
     match error {
         TakeError::Config(error) => wrong_nodes(error),
         TakeError::NoVolume { .. } => Failure::new(error.to_string()),
-        TakeError::OtherVolume { .. } | TakeError::SeveralVolumes(_) => Failure::new(error.to_string())
-            .hint("Check the addresses in pg_quorum.nodes and pg_quorum.volume."),
+        TakeError::WhichVolume(_) => Failure::new(error.to_string())
+            .hint("Check the addresses in pg_quorum.nodes, and pg_quorum.volume. To add a volume to these nodes: quorumctl volume create."),
         TakeError::OtherContent { volume, vdl } => other_content(cluster, *volume, *vdl),
         TakeError::OtherCluster { .. } => Failure::new(error.to_string())
-            .hint("A set of storage nodes keeps only one cluster. Use other nodes, or create a directory for the cluster of these nodes with `quorumctl compute create`."),
+            .hint("To import this cluster, set pg_quorum.volume to a new volume: quorumctl volume create. To run the volume's cluster, create a directory for it: quorumctl compute create."),
         TakeError::NoQuorum { problems } => Failure::new("fewer than four of the six storage nodes can take part")
             .detail(problems.join("\n"))
             .hint("Start the storage nodes, or correct pg_quorum.nodes, then start again.")

@@ -6,9 +6,9 @@ use types::{SegmentId, VolumeId};
 use super::{WireError, uuid_from_wire, uuid_to_wire};
 use crate::v1;
 
-impl TryFrom<v1::CreateVolumeRequest> for CreateRequest {
+impl TryFrom<v1::AssignSegmentRequest> for CreateRequest {
     type Error = WireError;
-    fn try_from(wire: v1::CreateVolumeRequest) -> Result<CreateRequest, WireError> {
+    fn try_from(wire: v1::AssignSegmentRequest) -> Result<CreateRequest, WireError> {
         Ok(CreateRequest {
             volume: VolumeId(uuid_from_wire(&wire.volume, "the volume")?),
             system_identifier: wire.system_identifier,
@@ -21,9 +21,9 @@ impl TryFrom<v1::CreateVolumeRequest> for CreateRequest {
     }
 }
 
-impl From<CreateRequest> for v1::CreateVolumeRequest {
-    fn from(request: CreateRequest) -> v1::CreateVolumeRequest {
-        v1::CreateVolumeRequest {
+impl From<CreateRequest> for v1::AssignSegmentRequest {
+    fn from(request: CreateRequest) -> v1::AssignSegmentRequest {
+        v1::AssignSegmentRequest {
             volume: uuid_to_wire(request.volume.0),
             system_identifier: request.system_identifier,
             membership: Some(request.membership.into()),

@@ -24,6 +24,8 @@ pub enum WireError {
     OutOfRange { what: &'static str, value: u64 },
     #[error(transparent)]
     History(#[from] types::HistoryError),
+    #[error(transparent)]
+    VolumeName(#[from] types::InvalidVolumeName),
 }
 
 impl From<WireError> for tonic::Status {

@@ -21,6 +21,8 @@ pub struct PeerQuestion {
     pub address_revision: u64,
     /// The requesting segment, if it names itself.
     pub asker: Option<SegmentId>,
+    /// The requesting segment needs no log below this.
+    pub intact: Lsn,
     /// Whether it asks where to begin its log.
     pub wants_offer: bool,
 }
@@ -98,6 +100,7 @@ impl TryFrom<v1::PeerQuestion> for PeerQuestion {
                 .ok_or(WireError::Missing("the context"))?
                 .try_into()?,
             landmarks: landmarks?,
+            intact: Lsn(wire.intact_lsn),
             address_revision: wire.address_revision,
             wants_offer: wire.wants_offer,
             asker: match wire.asker.is_empty() {
@@ -112,6 +115,7 @@ impl From<PeerQuestion> for v1::PeerQuestion {
     fn from(question: PeerQuestion) -> v1::PeerQuestion {
         v1::PeerQuestion {
             context: Some(question.context.into()),
+            intact_lsn: question.intact.0,
             landmarks: question.landmarks.into_iter().map(Into::into).collect(),
             address_revision: question.address_revision,
             wants_offer: question.wants_offer,

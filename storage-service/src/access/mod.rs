@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use time::OffsetDateTime;
 use tls::{Caller, Peer};
-use token::{Role, TokenKeys};
+use token::{Claims, Role, TokenKeys};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Status};
 use types::{NodeName, VolumeId};
@@ -113,6 +113,36 @@ impl Grant {
         self.decide(Some((Right::Write, volume))).is_ok()
     }
 
+    /// Whether the request may see a segment of this volume, or one whose volume is not known. A negative answer does not
+    /// count as a refusal.
+    pub fn could_read(&self, volume: Option<VolumeId>) -> bool {
+        volume.map_or(self.is_for_all_volumes(), |volume| {
+            self.decide(Some((Right::Read, volume))).is_ok()
+        })
+    }
+
+    /// Checks whether the request may change a node that keeps these volumes. That takes a node's certificate, or a token
+    /// that permits writing to all of them.
+    ///
+    /// # Errors
+    /// `unauthenticated` or `permission_denied`.
+    pub fn may_manage_node(&self, mut volumes: impl Iterator<Item = VolumeId>) -> Result<(), Status> {
+        let Some(keys) = self.access.keys.as_ref().filter(|_| !self.is_for_all_volumes()) else {
+            return Ok(());
+        };
+        let own = self.claims(keys).map_err(|denial| self.refuse(denial))?.volume;
+        if volumes.any(|volume| volume != own) {
+            let reason =
+                "the node also keeps other volumes, so the request needs a storage node's certificate";
+            return Err(self.refuse(Denial::NotPermitted(reason.to_owned())));
+        }
+        self.may(Right::Write, own)
+    }
+
+    fn is_for_all_volumes(&self) -> bool {
+        self.access.keys.is_none() || self.peer() == Peer::Node
+    }
+
     /// Checks whether the request may act as a peer. Nodes trust each other's reports, so a token is not enough.
     ///
     /// # Errors
@@ -136,6 +166,17 @@ impl Grant {
     }
 
     #[expect(clippy::disallowed_methods, reason = "a token's end")]
+    fn claims(&self, keys: &TokenKeys) -> Result<Arc<Claims>, Denial> {
+        let shown = self
+            .token
+            .as_ref()
+            .and_then(|value| value.to_str().ok()?.strip_prefix(SCHEME));
+        let shown = shown
+            .ok_or_else(|| Denial::Unauthenticated("a token is required, but none was sent".to_owned()))?;
+        keys.verify(shown, OffsetDateTime::now_utc())
+            .map_err(|error| Denial::Unauthenticated(error.to_string()))
+    }
+
     fn decide(&self, wanted: Option<(Right, VolumeId)>) -> Result<(), Denial> {
         let Some(keys) = &self.access.keys else {
             return Ok(());
@@ -148,15 +189,7 @@ impl Grant {
                 Some((Right::Read, _)) | None => Ok(()),
             };
         }
-        let shown = self
-            .token
-            .as_ref()
-            .and_then(|value| value.to_str().ok()?.strip_prefix(SCHEME));
-        let shown = shown
-            .ok_or_else(|| Denial::Unauthenticated("a token is required, but none was sent".to_owned()))?;
-        let claims = keys
-            .verify(shown, OffsetDateTime::now_utc())
-            .map_err(|error| Denial::Unauthenticated(error.to_string()))?;
+        let claims = self.claims(keys)?;
         let bearer = &claims.bearer;
         match wanted {
             Some((_, volume)) if volume != claims.volume => Err(Denial::NotPermitted(format!(

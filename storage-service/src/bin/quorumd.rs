@@ -83,6 +83,9 @@ struct Flags {
     /// Treat a silent owner as alive for this long while it starts. A running server sets its own lease.
     #[arg(long, value_name = "MS")]
     lease_ms: Option<u64>,
+    /// Close a segment that has had no request for this long (default: ten minutes). The next request opens it.
+    #[arg(long, value_name = "MS")]
+    close_after_ms: Option<u64>,
     /// Keep at least this much log, even if nothing needs it.
     #[arg(long, value_name = "BYTES")]
     log_retention_bytes: Option<u64>,
@@ -133,6 +136,7 @@ struct ConfigFile {
     tls_key: Option<PathBuf>,
     token_key: Option<PathBuf>,
     lease_ms: Option<u64>,
+    close_after_ms: Option<u64>,
     log_retention_bytes: Option<u64>,
     kept_log: Option<u64>,
     redo_threads: Option<NonZeroUsize>,
@@ -271,6 +275,9 @@ fn nodes(flags: &Flags, file: &ConfigFile) -> anyhow::Result<Vec<NodeConfig>> {
         node.derived.skipped_records.clone_from(&skipped_records);
         if let Some(lease) = flags.lease_ms.or(file.lease_ms) {
             node.lease = Duration::from_millis(lease);
+        }
+        if let Some(idle) = flags.close_after_ms.or(file.close_after_ms) {
+            node.close_after = Duration::from_millis(idle);
         }
         if let Some(bytes) = flags.log_retention_bytes.or(file.log_retention_bytes) {
             node.log.retention_bytes = bytes;

@@ -1,10 +1,9 @@
 //! The collector of metrics, which reads every node once per scrape. All names begin with `pg_quorum_`; LSNs are byte
-//! positions in the log.
+//! positions in the log. Only open segments have metrics of their own.
 
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -16,20 +15,17 @@ use quorum::segment::SegmentState;
 use quorum::succession::ServerReport;
 use types::{Lsn, NodeName};
 
-use super::PageRequests;
 use crate::access::Access;
-use crate::derived::{Derived, DerivedStats};
-use crate::segment::Segment;
+use crate::derived::DerivedStats;
+use crate::node::{Condition, ListedSegment, OpenSegment, Segments};
 
 /// A node whose metrics are collected.
 #[derive(Clone)]
 pub struct ObservedNode {
-    pub segment: Arc<Segment>,
-    pub derived: Arc<Derived>,
-    pub page_requests: Arc<PageRequests>,
+    pub segments: Arc<Segments>,
+    /// The number of requests for pages that were refused because of their segment, their epoch or their LSN.
+    pub refused_page_requests: Arc<AtomicU64>,
     pub access: Arc<Access>,
-    /// The data directory, whose disk's free space is reported.
-    pub data: PathBuf,
 }
 
 /// All nodes of the process.
@@ -37,14 +33,15 @@ pub struct Nodes(pub Vec<ObservedNode>);
 
 impl fmt::Debug for Nodes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = self.0.iter().map(|node| &node.segment.settings().node.0);
+        let names = self.0.iter().map(|node| &node.segments.config().name.0);
         f.debug_list().entries(names).finish()
     }
 }
 
-/// The state of one node at one moment.
-struct Reading<'a> {
-    node: &'a ObservedNode,
+/// The state of one open segment at one moment.
+struct Reading {
+    open: Arc<OpenSegment>,
+    labels: Vec<(&'static str, String)>,
     derived: DerivedStats,
     scl: Lsn,
     vdl: Lsn,
@@ -56,12 +53,53 @@ struct Reading<'a> {
 }
 
 /// Name, help, value.
-type Figure = (&'static str, &'static str, fn(&Reading<'_>) -> u64);
-type Durations = (&'static str, &'static str, fn(&ObservedNode) -> &Histogram);
-type PeerFigure = (&'static str, &'static str, fn(&Reading<'_>, Lsn) -> u64);
+type Figure = (&'static str, &'static str, fn(&Reading) -> u64);
+type Durations = (&'static str, &'static str, fn(&OpenSegment) -> &Histogram);
+type NodeFigure = (&'static str, &'static str, fn(&ObservedNode) -> u64);
+type PeerFigure = (&'static str, &'static str, fn(&Reading, Lsn) -> u64);
 type ReplicaFigure = (&'static str, &'static str, fn(&ServerReport) -> f64);
 
-const GAUGES: [Figure; 14] = [
+const NODE_GAUGES: [NodeFigure; 5] = [
+    (
+        "disk_free_bytes",
+        "Free space on the disk of the data directory",
+        |node| node.segments.free_bytes(),
+    ),
+    ("draining", "1 if the node takes no new segments", |node| {
+        u64::from(node.segments.is_draining())
+    }),
+    ("segments_open", "Segments that are in service", |node| {
+        count(node, |it| matches!(it, Condition::Open(_)))
+    }),
+    (
+        "segments_closed",
+        "Segments that open with the next request",
+        |node| count(node, |it| matches!(it, Condition::Closed(_))),
+    ),
+    ("segments_unusable", "Segments that cannot be opened", |node| {
+        count(node, |it| matches!(it, Condition::Unusable { .. }))
+    }),
+];
+
+const NODE_COUNTERS: [NodeFigure; 3] = [
+    (
+        "page_requests_refused",
+        "Requests for pages that were refused",
+        |node| node.refused_page_requests.load(Ordering::Relaxed),
+    ),
+    (
+        "requests_unauthenticated",
+        "Requests without a valid token",
+        |node| node.access.refusals.unauthenticated(),
+    ),
+    (
+        "requests_not_permitted",
+        "Requests that their token or certificate does not permit",
+        |node| node.access.refusals.not_permitted(),
+    ),
+];
+
+const GAUGES: [Figure; 13] = [
     ("active", "1 if the segment takes part in the quorum", |it| {
         u64::from(it.is_active)
     }),
@@ -92,10 +130,10 @@ const GAUGES: [Figure; 14] = [
     (
         "left_behind",
         "1 if the segment was away too long to be completed from its peers' logs",
-        |it| u64::from(it.node.segment.left_behind().is_some()),
+        |it| u64::from(it.open.segment.left_behind().is_some()),
     ),
     ("log_size_bytes", "Log files", |it| {
-        it.node.segment.log().bytes_on_disk()
+        it.open.segment.log().bytes_on_disk()
     }),
     ("page_store_size_bytes", "Size of the page store on disk", |it| {
         it.derived.store_bytes
@@ -111,14 +149,9 @@ const GAUGES: [Figure; 14] = [
     ("pages_unbuildable", "Pages that wait for a peer's copy", |it| {
         it.derived.pages_unbuildable
     }),
-    (
-        "disk_free_bytes",
-        "Free space on the disk of the data directory",
-        |it| free_bytes(it.node),
-    ),
 ];
 
-const COUNTERS: [Figure; 12] = [
+const COUNTERS: [Figure; 9] = [
     (
         "records_received",
         "Records received from the writer and from peers",
@@ -152,33 +185,18 @@ const COUNTERS: [Figure; 12] = [
     ("pages_mended", "Pages replaced by a peer's copy", |it| {
         it.derived.pages_mended
     }),
-    (
-        "page_requests_refused",
-        "Requests for pages that were refused",
-        |it| it.node.page_requests.refused.load(Ordering::Relaxed),
-    ),
-    (
-        "requests_unauthenticated",
-        "Requests without a valid token",
-        |it| it.node.access.refusals.unauthenticated(),
-    ),
-    (
-        "requests_not_permitted",
-        "Requests that their token or certificate does not permit",
-        |it| it.node.access.refusals.not_permitted(),
-    ),
 ];
 
 const HISTOGRAMS: [Durations; 2] = [
     (
         "log_sync_seconds",
         "Time to write and sync a group of records",
-        |node| node.segment.log().counters.sync_time.histogram(),
+        |open| open.segment.log().counters.sync_time.histogram(),
     ),
     (
         "page_request_seconds",
         "Time to answer a request for pages",
-        |node| node.page_requests.answered.histogram(),
+        |open| open.page_request_time.histogram(),
     ),
 ];
 
@@ -196,7 +214,7 @@ const PEER_GAUGES: [PeerFigure; 3] = [
     (
         "peer_left_behind",
         "1 if this node no longer keeps the log that a peer lacks",
-        |it, scl| u64::from(scl < it.node.segment.log().begin()),
+        |it, scl| u64::from(scl < it.open.segment.log().begin()),
     ),
 ];
 
@@ -228,31 +246,33 @@ const REPLICA_GAUGES: [ReplicaFigure; 5] = [
 
 impl Collector for Nodes {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let readings: Vec<Reading<'_>> = self.0.iter().map(read).collect();
+        encode_nodes(&mut encoder, &self.0)?;
+        let listed = self.0.iter().flat_map(|node| node.segments.list());
+        let readings: Vec<Reading> = listed.filter_map(read).collect();
         for (name, help, value) in GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for reading in &readings {
-                ConstGauge::new(value(reading)).encode(family.encode_family(&reading.labels())?)?;
+                ConstGauge::new(value(reading)).encode(family.encode_family(&reading.labels)?)?;
             }
         }
         for (name, help, value) in COUNTERS {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             for reading in &readings {
-                ConstCounter::new(value(reading)).encode(family.encode_family(&reading.labels())?)?;
+                ConstCounter::new(value(reading)).encode(family.encode_family(&reading.labels)?)?;
             }
         }
         for (name, help, histogram) in HISTOGRAMS {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
             for reading in &readings {
-                histogram(reading.node).encode(family.encode_family(&reading.labels())?)?;
+                histogram(&reading.open).encode(family.encode_family(&reading.labels)?)?;
             }
         }
         for (name, help, value) in PEER_GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for reading in &readings {
                 for (peer, scl) in &reading.peers {
-                    let [node] = reading.labels();
-                    let labels = [node, ("peer", peer.0.as_str())];
+                    let mut labels = reading.labels.clone();
+                    labels.push(("peer", peer.0.clone()));
                     ConstGauge::new(value(reading, *scl)).encode(family.encode_family(&labels)?)?;
                 }
             }
@@ -261,15 +281,13 @@ impl Collector for Nodes {
     }
 }
 
-fn encode_replicas(encoder: &mut DescriptorEncoder<'_>, readings: &[Reading<'_>]) -> fmt::Result {
+fn encode_replicas(encoder: &mut DescriptorEncoder<'_>, readings: &[Reading]) -> fmt::Result {
     let mut replicas = Vec::new();
     for reading in readings {
         for replica in &reading.replicas {
-            let labels = vec![
-                ("node", reading.node.segment.settings().node.0.clone()),
-                ("replica", replica.name.clone()),
-                ("compute", replica.compute.to_string()),
-            ];
+            let mut labels = reading.labels.clone();
+            labels.push(("replica", replica.name.clone()));
+            labels.push(("compute", replica.compute.to_string()));
             replicas.push((replica, labels));
         }
     }
@@ -288,21 +306,42 @@ fn encode_replicas(encoder: &mut DescriptorEncoder<'_>, readings: &[Reading<'_>]
     Ok(())
 }
 
-impl Reading<'_> {
-    fn labels(&self) -> [(&'static str, &str); 1] {
-        [("node", &self.node.segment.settings().node.0)]
+fn encode_nodes(encoder: &mut DescriptorEncoder<'_>, nodes: &[ObservedNode]) -> fmt::Result {
+    let labels = |node: &ObservedNode| [("node", node.segments.config().name.0.clone())];
+    for (name, help, value) in NODE_GAUGES {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for node in nodes {
+            ConstGauge::new(value(node)).encode(family.encode_family(&labels(node))?)?;
+        }
     }
+    for (name, help, value) in NODE_COUNTERS {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for node in nodes {
+            ConstCounter::new(value(node)).encode(family.encode_family(&labels(node))?)?;
+        }
+    }
+    Ok(())
 }
 
-fn read(node: &ObservedNode) -> Reading<'_> {
-    let peers = node.segment.peers();
-    let derived = node.derived.stats();
-    let servers = node.segment.outlook().servers.into_iter();
+fn read(listed: ListedSegment) -> Option<Reading> {
+    let volume = listed.volume()?;
+    let Condition::Open(open) = listed.condition else {
+        return None;
+    };
+    let labels = vec![
+        ("node", open.segment.settings().node.0.clone()),
+        ("volume", volume.to_string()),
+        ("segment", listed.segment.to_string()),
+    ];
+    let peers = open.segment.peers();
+    let derived = open.derived.stats();
+    let servers = open.segment.outlook().servers.into_iter();
     let replicas = servers
         .map(|listing| listing.report)
         .filter(ServerReport::is_replica);
-    node.segment.with_machine(|machine| Reading {
-        node,
+    Some(open.segment.with_machine(|machine| Reading {
+        open: Arc::clone(&open),
+        labels,
         derived,
         scl: machine.scl(),
         vdl: machine.vdl(),
@@ -310,17 +349,17 @@ fn read(node: &ObservedNode) -> Reading<'_> {
         is_active: machine.state() == SegmentState::Active,
         peers,
         replicas: replicas.collect(),
-    })
+    }))
 }
 
-fn log_counter(
-    reading: &Reading<'_>,
-    counter: fn(&crate::log::LogCounters) -> &std::sync::atomic::AtomicU64,
-) -> u64 {
-    counter(&reading.node.segment.log().counters).load(Ordering::Relaxed)
+fn log_counter(reading: &Reading, counter: fn(&crate::log::LogCounters) -> &AtomicU64) -> u64 {
+    counter(&reading.open.segment.log().counters).load(Ordering::Relaxed)
 }
 
-/// Returns the space that is free for users other than root, or 0 if it is not known.
-fn free_bytes(node: &ObservedNode) -> u64 {
-    rustix::fs::statvfs(&node.data).map_or(0, |room| room.f_bavail.saturating_mul(room.f_frsize))
+fn count(node: &ObservedNode, is_counted: fn(&Condition) -> bool) -> u64 {
+    node.segments
+        .list()
+        .iter()
+        .filter(|listed| is_counted(&listed.condition))
+        .count() as u64
 }

@@ -11,15 +11,3 @@ pub mod latency;
 pub use collect::ObservedNode;
 pub use endpoint::Endpoint;
 pub use latency::Latency;
-
-use std::sync::atomic::AtomicU64;
-
-/// Requests for pages since the process started.
-#[derive(Debug, Default)]
-pub struct PageRequests {
-    /// The duration of requests that were answered with pages.
-    pub answered: Latency,
-    /// The number of requests that were refused because of their epoch, or because their LSN is no longer kept or not
-    /// there yet.
-    pub refused: AtomicU64,
-}

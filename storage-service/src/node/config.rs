@@ -15,6 +15,7 @@ use crate::log::LogSettings;
 /// How long an owner counts as alive without a sign of life, until it sets a length of its own.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 pub const DEFAULT_GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
+pub const DEFAULT_CLOSE_AFTER: Duration = Duration::from_mins(10);
 
 /// The configuration of one node.
 #[derive(Clone, Debug)]
@@ -26,6 +27,12 @@ pub struct NodeConfig {
     pub data: PathBuf,
     pub lease: Duration,
     pub gossip_interval: Duration,
+    /// How long to keep a segment open after the last request for it.
+    pub close_after: Duration,
+    /// How long to keep a new segment that gets no membership.
+    pub keep_unassigned: Duration,
+    /// How long to keep the files of a retired segment, unless room is short.
+    pub keep_retired: Duration,
     pub log: LogSettings,
     pub derived: DerivedSettings,
     /// TLS for connections with clients and peers; `None` for connections in the clear.
@@ -48,6 +55,9 @@ impl NodeConfig {
             data,
             lease: DEFAULT_LEASE,
             gossip_interval: DEFAULT_GOSSIP_INTERVAL,
+            close_after: DEFAULT_CLOSE_AFTER,
+            keep_unassigned: Duration::from_hours(1),
+            keep_retired: Duration::from_hours(24),
             log: LogSettings::default(),
             derived: DerivedSettings::default(),
             tls: None,

@@ -308,6 +308,11 @@ impl Segment {
             landmarks: history.landmarks(),
             address_revision: self.membership()?.address_revision,
             asker: Some(self.segment),
+            intact: if self.log.holes().is_empty() {
+                self.log.scl()
+            } else {
+                Lsn::INVALID
+            },
             wants_offer: self.with_machine(|machine| machine.wants_log_offers()),
         };
         let mut request = tonic::Request::new(v1::PeerQuestion::from(question));

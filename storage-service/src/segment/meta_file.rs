@@ -15,16 +15,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quorum::segment::{MetaError, SegmentMeta, decode_meta, encode_meta};
-use types::{NodeName, SegmentId};
+use types::NodeName;
 
 use crate::disk::{Disk, is_no_space, is_unreadable, read_around_bad_blocks};
 
-const FILE_NAME: &str = "segment.meta";
+pub const FILE_NAME: &str = "segment.meta";
 const RESERVE_NAME: &str = "reserve";
 const RESERVE_BYTES: usize = 4 << 20;
 const BLOCK_BYTES: usize = 4096;
-/// Names that are allowed in a directory that is not formatted yet.
-const HARMLESS_NAMES: [&str; 3] = ["LOCK", "lost+found", "segment.meta.new"];
 
 /// The directory is not this node's, or its metadata cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -35,8 +33,6 @@ pub enum MetaFileError {
         #[source]
         source: io::Error,
     },
-    #[error("{path} is not a node's data directory: it has no {FILE_NAME}, but it has {name}")]
-    NotADataDirectory { path: PathBuf, name: String },
     #[error("{path} is the data directory of node {found}, but this is node {wanted}")]
     OtherNode {
         path: PathBuf,
@@ -61,7 +57,31 @@ pub(super) struct MetaFile {
 }
 
 impl MetaFile {
-    /// Reads the metadata; formats an empty directory.
+    /// Writes the metadata of a new segment.
+    pub fn format(disk: &dyn Disk, dir: &Path, meta: &SegmentMeta) -> io::Result<()> {
+        disk.replace(&dir.join(FILE_NAME), &two_copies(meta))
+    }
+
+    /// Returns the metadata, and whether both copies are good. Changes nothing.
+    pub fn load(disk: &dyn Disk, dir: &Path, node: &NodeName) -> Result<(SegmentMeta, bool), MetaFileError> {
+        let path = dir.join(FILE_NAME);
+        let stored = read(disk, &path).and_then(|stored| Ok(stored.ok_or(io::ErrorKind::NotFound)?));
+        let stored = stored.map_err(|source| MetaFileError::Io {
+            path: path.clone(),
+            source,
+        })?;
+        let (meta, is_whole) = decode(&stored).map_err(|source| MetaFileError::Damaged { path, source })?;
+        if meta.node != *node {
+            return Err(MetaFileError::OtherNode {
+                path: dir.to_owned(),
+                found: meta.node,
+                wanted: node.clone(),
+            });
+        }
+        Ok((meta, is_whole))
+    }
+
+    /// Reads the metadata, and repairs a damaged copy.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -72,7 +92,9 @@ impl MetaFile {
             path: path.clone(),
             source,
         };
-        let stored = read(&*disk, &path).map_err(io_error)?;
+        let (meta, is_whole) = MetaFile::load(&*disk, dir, node)?;
+        // It may have been renamed into place without its directory having been synced.
+        disk.sync_dir(dir).map_err(io_error)?;
         let file = MetaFile {
             disk,
             path: path.clone(),
@@ -80,36 +102,6 @@ impl MetaFile {
             reserve: dir.join(RESERVE_NAME),
             has_reserve: AtomicBool::new(false),
         };
-        let Some(stored) = stored else {
-            let names = file.disk.list(dir).map_err(io_error)?;
-            if let Some(name) = names
-                .into_iter()
-                .find(|name| !HARMLESS_NAMES.contains(&name.as_str()))
-            {
-                return Err(MetaFileError::NotADataDirectory {
-                    path: dir.to_owned(),
-                    name,
-                });
-            }
-            let meta = SegmentMeta::formatted(node.clone(), SegmentId::random());
-            file.disk.replace(&path, &two_copies(&meta)).map_err(io_error)?;
-            file.keep_reserve();
-            tracing::info!(%node, segment = %meta.segment, "formatted {}", dir.display());
-            return Ok((file, meta));
-        };
-        // It may have been renamed into place without its directory having been synced.
-        file.disk.sync_dir(dir).map_err(io_error)?;
-        let (meta, is_whole) = decode(&stored).map_err(|source| MetaFileError::Damaged {
-            path: path.clone(),
-            source,
-        })?;
-        if meta.node != *node {
-            return Err(MetaFileError::OtherNode {
-                path: dir.to_owned(),
-                found: meta.node,
-                wanted: node.clone(),
-            });
-        }
         if !is_whole {
             tracing::warn!(%node, "one of the two copies in {} is damaged and is being rewritten", path.display());
             file.write(&meta).map_err(io_error)?;
@@ -136,6 +128,14 @@ impl MetaFile {
                 self.disk.replace(&self.path, &copies)
             }
             written => written,
+        }
+    }
+
+    /// Removes the reserve, which a closed segment does not need.
+    pub fn free_reserve(&self) {
+        if self.has_reserve.swap(false, Ordering::Relaxed) {
+            // A reserve that stays is used again when the segment opens.
+            drop(self.disk.remove(&self.reserve));
         }
     }
 
@@ -209,10 +209,16 @@ mod tests {
         MetaFile::open(Arc::new(RealDisk), dir, &NodeName("n1".to_owned()))
     }
 
+    fn format(dir: &Path) -> SegmentMeta {
+        let meta = SegmentMeta::formatted(NodeName("n1".to_owned()), types::SegmentId::random());
+        MetaFile::format(&RealDisk, dir, &meta).unwrap();
+        meta
+    }
+
     #[test]
     fn a_wrong_byte_anywhere_in_the_metadata_is_repaired() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, meta) = open(dir.path()).unwrap();
+        let meta = format(dir.path());
         let path = dir.path().join(FILE_NAME);
         let good = std::fs::read(&path).unwrap();
         for at in (0..good.len()).step_by(61).chain([good.len() - 1]) {
@@ -229,7 +235,7 @@ mod tests {
     #[test]
     fn the_metadata_of_an_older_version_is_read() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, meta) = open(dir.path()).unwrap();
+        let meta = format(dir.path());
         std::fs::write(dir.path().join(FILE_NAME), encode_meta(&meta)).unwrap();
         assert_eq!(open(dir.path()).unwrap().1, meta);
     }

@@ -13,6 +13,7 @@
 mod announce;
 mod append;
 pub mod catch_up;
+mod closed;
 mod control;
 mod join;
 mod mend_log;
@@ -35,7 +36,8 @@ use types::{AzName, History, Lsn, Membership, NodeName, SegmentId, VolumeId};
 use wal::WalLayout;
 
 pub use append::{AppendOutcome, ack_of};
-pub use meta_file::MetaFileError;
+pub use closed::{ClosedSegment, PeerReports};
+pub use meta_file::{FILE_NAME as META_FILE_NAME, MetaFileError};
 
 use crate::abort::AbortOnPanic;
 use crate::disk::{Disk, is_no_space};
@@ -122,7 +124,16 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// Opens the segment in `dir`, which is formatted if it is empty.
+    /// Makes the existing directory `dir` a segment with this metadata.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn format(disk: &dyn Disk, dir: &Path, meta: &SegmentMeta) -> io::Result<()> {
+        MetaFile::format(disk, dir, meta)
+    }
+
+    /// Opens the segment in `dir`. Its owner's lease counts as renewed `unused_for` ago: no request has reached the segment
+    /// since then.
     ///
     /// # Errors
     /// The directory does not belong to this node, or no longer does, or it cannot be read.
@@ -130,6 +141,7 @@ impl Segment {
         disk: Arc<dyn Disk>,
         dir: &Path,
         settings: SegmentSettings,
+        unused_for: Duration,
     ) -> Result<Arc<Segment>, SegmentError> {
         let (meta_file, meta) = MetaFile::open(Arc::clone(&disk), dir, &settings.node)?;
         let slots = SlotsFile::open(Arc::clone(&disk), dir);
@@ -155,7 +167,9 @@ impl Segment {
                 "removed an incomplete write from the end of the log"
             );
         }
-        let origin = Instant::now();
+        let origin = Instant::now()
+            .checked_sub(unused_for)
+            .unwrap_or_else(Instant::now);
         let mut machine = SegmentMachine::recover(meta, scl, vdl, settings.lease, Monotonic::default());
         if let Some(damage) = found.damage.filter(|_| has_base) {
             machine.set_damaged(damage);

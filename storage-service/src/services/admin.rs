@@ -1,48 +1,24 @@
-//! `Admin`: creates a volume.
+//! `Admin`: creates and removes segments, and imports a volume's base.
 
 use std::sync::Arc;
 
-use proto::convert::WireError;
+use proto::convert::{WireError, uuid_from_wire, uuid_to_wire};
 use proto::v1;
 use proto::v1::admin_server::Admin;
+use quorum::RequestContext;
 use quorum::segment::CreateRequest;
-use quorum::{Refused, RequestContext};
+use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming};
-use types::{Base, ClusterFacts, ContentItem};
+use types::{Base, ClusterFacts, ContentItem, SegmentId, VolumeId, VolumeName};
 
 use super::segment::blocking;
 use crate::access::{Grant, Right};
 use crate::derived::Derived;
-use crate::segment::Segment;
+use crate::node::{ListedSegment, NoAnswer, OpenSegment, Removal, Segments, VolumeLabel};
 
 /// The `Admin` gRPC service.
 pub struct AdminService {
-    segment: Arc<Segment>,
-    derived: Arc<Derived>,
-}
-
-/// The reason why an import has not become a base.
-enum NoImport {
-    Refused(Box<Refused>),
-    Failed(Status),
-}
-
-impl From<Box<Refused>> for NoImport {
-    fn from(refused: Box<Refused>) -> NoImport {
-        NoImport::Refused(refused)
-    }
-}
-
-impl From<Status> for NoImport {
-    fn from(status: Status) -> NoImport {
-        NoImport::Failed(status)
-    }
-}
-
-impl From<WireError> for NoImport {
-    fn from(error: WireError) -> NoImport {
-        NoImport::Failed(error.into())
-    }
+    segments: Arc<Segments>,
 }
 
 /// The header in an import's first message.
@@ -68,11 +44,11 @@ impl TryFrom<v1::import_chunk::Header> for Header {
 }
 
 impl AdminService {
-    pub fn new(segment: Arc<Segment>, derived: Arc<Derived>) -> AdminService {
-        AdminService { segment, derived }
+    pub fn new(segments: Arc<Segments>) -> AdminService {
+        AdminService { segments }
     }
 
-    async fn import(&self, grant: &Grant, mut chunks: Streaming<v1::ImportChunk>) -> Result<Base, NoImport> {
+    async fn import(&self, grant: &Grant, mut chunks: Streaming<v1::ImportChunk>) -> Result<Base, NoAnswer> {
         let mut chunk = chunks
             .message()
             .await?
@@ -84,16 +60,16 @@ impl AdminService {
             .try_into()?;
         let Header { context, base, facts } = header;
         grant.may(Right::Write, context.volume)?;
-        if !blocking(&self.segment, move |segment| segment.begin_import(&context, base)).await?? {
+        let open = &self.segments.find(&context).await?;
+        if !blocking(&open.segment, move |segment| segment.begin_import(&context, base)).await?? {
             return Ok(base);
         }
-        self.derive(move |derived| derived.begin_import(base, facts))
-            .await?;
+        derive(open, move |derived| derived.begin_import(base, facts)).await?;
         let mut items: u64 = 0;
         loop {
             grant.may(Right::Write, context.volume)?;
             items += chunk.items.len() as u64;
-            self.take_items(context, base, chunk.items).await?;
+            take_items(open, context, base, chunk.items).await?;
             if let Some(end) = chunk.end {
                 if end.items != items {
                     let message = format!("received {items} items, but {} were sent", end.items);
@@ -106,65 +82,133 @@ impl AdminService {
                 .await?
                 .ok_or_else(|| Status::cancelled("the import stream ended before the end of the import"))?;
         }
-        self.derive(move |derived| derived.finish_import(base).map(drop))
-            .await?;
-        blocking(&self.segment, move |segment| {
+        derive(open, move |derived| derived.finish_import(base).map(drop)).await?;
+        blocking(&open.segment, move |segment| {
             segment.complete_import(&context, base, facts)
         })
         .await??;
         Ok(base)
     }
+}
 
-    async fn take_items(
-        &self,
-        context: RequestContext,
-        base: Base,
-        items: Vec<v1::StateItem>,
-    ) -> Result<(), NoImport> {
-        blocking(&self.segment, move |segment| {
-            segment.renew_lease_by_import(&context)
-        })
-        .await??;
-        let items: Result<Vec<_>, WireError> = items.into_iter().map(ContentItem::try_from).collect();
-        let items = items?;
-        if items.is_empty() {
-            return Ok(());
-        }
-        self.derive(move |derived| derived.import_items(base, items))
-            .await
+async fn take_items(
+    open: &OpenSegment,
+    context: RequestContext,
+    base: Base,
+    items: Vec<v1::StateItem>,
+) -> Result<(), NoAnswer> {
+    blocking(&open.segment, move |segment| {
+        segment.renew_lease_by_import(&context)
+    })
+    .await??;
+    let items: Result<Vec<_>, WireError> = items.into_iter().map(ContentItem::try_from).collect();
+    let items = items?;
+    if items.is_empty() {
+        return Ok(());
     }
+    derive(open, move |derived| derived.import_items(base, items)).await
+}
 
-    /// Runs `work` on the derived state, on a thread that may block.
-    async fn derive<E: std::fmt::Display>(
-        &self,
-        work: impl FnOnce(&Derived) -> Result<(), E> + Send + 'static,
-    ) -> Result<(), NoImport> {
-        let derived = Arc::clone(&self.derived);
-        let done = tokio::task::spawn_blocking(move || {
-            work(&derived).map_err(|error| Status::failed_precondition(error.to_string()))
-        });
-        let done = done.await.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(done?)
-    }
+/// Runs `work` on the derived state, on a thread that may block.
+async fn derive<E: std::fmt::Display>(
+    open: &OpenSegment,
+    work: impl FnOnce(&Derived) -> Result<(), E> + Send + 'static,
+) -> Result<(), NoAnswer> {
+    let derived = Arc::clone(&open.derived);
+    let done = spawn_blocking(move || {
+        work(&derived).map_err(|error| Status::failed_precondition(error.to_string()))
+    });
+    let done = done.await.map_err(|error| Status::internal(error.to_string()))?;
+    Ok(done?)
+}
+
+fn reply(outcome: Result<(), NoAnswer>) -> Result<Response<v1::AdminReply>, Status> {
+    let refused = outcome.err().map(NoAnswer::into_refusal).transpose()?;
+    Ok(Response::new(v1::AdminReply { refused }))
 }
 
 #[tonic::async_trait]
 impl Admin for AdminService {
-    async fn create_volume(
+    async fn new_segment(
         &self,
-        request: Request<v1::CreateVolumeRequest>,
-    ) -> Result<Response<v1::CreateVolumeReply>, Status> {
+        request: Request<v1::NewSegmentRequest>,
+    ) -> Result<Response<v1::NewSegmentReply>, Status> {
+        let grant = Grant::of(&request)?;
+        let request = request.into_inner();
+        let name = request.volume_name.map(VolumeName::try_from).transpose();
+        let label = VolumeLabel {
+            volume: VolumeId(uuid_from_wire(&request.volume, "the volume")?),
+            name: name.map_err(WireError::from)?,
+        };
+        grant.may(Right::Write, label.volume)?;
+        let segments = Arc::clone(&self.segments);
+        let added = spawn_blocking(move || segments.add_empty(&label, request.needed_bytes)).await;
+        let mut reply = v1::NewSegmentReply::default();
+        match added.unwrap_or_else(|panic| Err(panic.into())) {
+            Ok(segment) => reply.segment = uuid_to_wire(segment.0),
+            Err(error) => reply.refused = Some(error.into_refusal()?),
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn assign_segment(
+        &self,
+        request: Request<v1::AssignSegmentRequest>,
+    ) -> Result<Response<v1::AdminReply>, Status> {
         let grant = Grant::of(&request)?;
         let request = CreateRequest::try_from(request.into_inner())?;
         grant.may(Right::Write, request.volume)?;
-        // A member without a base can be moved to another volume, but only by a client that may write to both.
-        if let Some(present) = self.segment.volume() {
-            grant.may(Right::Write, present)?;
-        }
-        let created = blocking(&self.segment, |segment| segment.create(request)).await?;
-        Ok(Response::new(v1::CreateVolumeReply {
-            refused: created.err().map(|refused| (*refused).into()),
-        }))
+        reply(self.segments.assign(request).await)
+    }
+
+    async fn retire_segment(
+        &self,
+        request: Request<v1::RetireSegmentRequest>,
+    ) -> Result<Response<v1::AdminReply>, Status> {
+        let grant = Grant::of(&request)?;
+        let context = request
+            .into_inner()
+            .context
+            .ok_or(WireError::Missing("the context"))?;
+        let context = RequestContext::try_from(context)?;
+        grant.may(Right::Write, context.volume)?;
+        let removal = Removal::Retired {
+            epoch: context.epoch,
+            membership_version: context.membership_version,
+        };
+        reply(
+            self.segments
+                .remove(context.volume, context.segment, removal)
+                .await,
+        )
+    }
+
+    async fn delete_segment(
+        &self,
+        request: Request<v1::DeleteSegmentRequest>,
+    ) -> Result<Response<v1::AdminReply>, Status> {
+        let grant = Grant::of(&request)?;
+        let request = request.into_inner();
+        let volume = VolumeId(uuid_from_wire(&request.volume, "the volume")?);
+        let segment = SegmentId(uuid_from_wire(&request.segment, "the segment")?);
+        grant.may(Right::Write, volume)?;
+        let removal = if request.only_if_empty {
+            Removal::Unfinished
+        } else {
+            Removal::Deleted
+        };
+        reply(self.segments.remove(volume, segment, removal).await)
+    }
+
+    async fn set_draining(
+        &self,
+        request: Request<v1::SetDrainingRequest>,
+    ) -> Result<Response<v1::AdminReply>, Status> {
+        Grant::of(&request)?
+            .may_manage_node(self.segments.list().iter().filter_map(ListedSegment::volume))?;
+        let segments = Arc::clone(&self.segments);
+        let set = spawn_blocking(move || segments.set_draining(request.into_inner().is_draining)).await;
+        reply(set.unwrap_or_else(|panic| Err(panic.into())))
     }
 
     async fn import_base(
@@ -177,12 +221,12 @@ impl Admin for AdminService {
                 base: Some(base.into()),
                 refused: None,
             },
-            Err(NoImport::Refused(refused)) => v1::ImportReply {
+            Err(NoAnswer::Refused(refused)) => v1::ImportReply {
                 base: None,
-                refused: Some((*refused).into()),
+                refused: Some(refused.into()),
             },
-            Err(NoImport::Failed(status)) => {
-                tracing::warn!(node = %self.segment.settings().node, "an import has failed: {}", status.message());
+            Err(NoAnswer::Failed(status)) => {
+                tracing::warn!(node = %self.segments.config().name, "an import has failed: {}", status.message());
                 return Err(status);
             }
         };

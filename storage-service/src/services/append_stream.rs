@@ -9,18 +9,19 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use futures::{Stream, stream};
+use futures::{Stream, StreamExt, stream};
 use proto::v1::{AppendReply, AppendRequest};
 use quorum::segment::{AppendAck, AppendHeader};
 use quorum::{Refused, RequestContext};
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
-use types::{Epoch, Lsn, VolumeId};
+use types::{Epoch, Lsn};
 
 use crate::access::{Grant, Right};
 use crate::log::{AppendBatch, LogView};
+use crate::node::{NoAnswer, OpenSegment, Segments};
 use crate::segment::catch_up::MAX_MESSAGE_BYTES;
-use crate::segment::{AppendOutcome, Segment, ack_of};
+use crate::segment::{AppendOutcome, ack_of};
 
 /// An index that was last reported as this close to the end of the log is not reported by itself again, because no writer waits
 /// for it.
@@ -28,13 +29,13 @@ const INDEX_NEARLY_THERE: u64 = 512 << 10;
 
 /// The state of one writer's Append stream.
 pub struct AppendStream {
-    segment: Arc<Segment>,
+    open: Arc<OpenSegment>,
     grant: Grant,
     messages: Streaming<AppendRequest>,
     view: watch::Receiver<LogView>,
     indexed: watch::Receiver<Lsn>,
-    /// The writer's epoch and volume, known from the first message on.
-    writer: Option<(Epoch, VolumeId)>,
+    /// The context of the first message.
+    context: RequestContext,
     /// The last acknowledgement that was sent.
     told: Option<AppendAck>,
     told_indexed: Lsn,
@@ -48,40 +49,64 @@ pub struct AppendStream {
 }
 
 impl AppendStream {
-    pub fn new(
-        segment: Arc<Segment>,
-        indexed: watch::Receiver<Lsn>,
+    /// Returns the stream of replies. Waiting for a reply also processes the messages.
+    pub fn replies(
+        segments: Arc<Segments>,
         grant: Grant,
         messages: Streaming<AppendRequest>,
-    ) -> AppendStream {
-        let view = segment.subscribe();
-        AppendStream {
-            segment,
+    ) -> impl Stream<Item = Result<AppendReply, Status>> + Send {
+        let begun = stream::once(AppendStream::begin(segments, grant, messages));
+        begun.flat_map(|begun| {
+            let (first, stream) = match begun {
+                Ok((mut stream, message)) => (stream.on_message(message), Some(stream)),
+                Err(error) => {
+                    let reply = |refused| AppendReply {
+                        refused: Some(refused),
+                        ..AppendReply::default()
+                    };
+                    (Some(error.into_refusal().map(reply)), None)
+                }
+            };
+            stream::iter(first).chain(stream::unfold(stream, |mut stream| async move {
+                let reply = stream.as_mut()?.next_reply().await?;
+                Some((reply, stream))
+            }))
+        })
+    }
+
+    /// Receives the first message, which identifies the writer and the segment.
+    async fn begin(
+        segments: Arc<Segments>,
+        grant: Grant,
+        mut messages: Streaming<AppendRequest>,
+    ) -> Result<(AppendStream, AppendRequest), NoAnswer> {
+        let missing = || Status::invalid_argument("the first message has no context");
+        let mut first = messages.message().await?.ok_or_else(missing)?;
+        let context = RequestContext::try_from(first.context.take().ok_or_else(missing)?)?;
+        grant.may(Right::Write, context.volume)?;
+        let open = segments.find(&context).await?;
+        open.segment.check_context(&context)?;
+        tracing::debug!(segment = %context.segment, epoch = %context.epoch, "a writer's stream begins");
+        let stream = AppendStream {
+            view: open.segment.subscribe(),
+            indexed: open.derived.indexed_with_room(),
+            open,
             grant,
             messages,
-            view,
-            indexed,
-            writer: None,
+            context,
             told: None,
             told_indexed: Lsn::INVALID,
             stalled: None,
             partial: None,
             in_gap: false,
             has_ended: false,
-        }
-    }
-
-    /// Returns the stream of replies. Waiting for a reply also processes the messages.
-    pub fn into_replies(self) -> impl Stream<Item = Result<AppendReply, Status>> + Send {
-        stream::unfold(self, |mut stream| async move {
-            let reply = stream.next_reply().await?;
-            Some((reply, stream))
-        })
+        };
+        Ok((stream, first))
     }
 
     async fn next_reply(&mut self) -> Option<Result<AppendReply, Status>> {
         while !self.has_ended {
-            let may_take = self.stalled.is_none() && !self.segment.is_full();
+            let may_take = self.stalled.is_none() && !self.open.segment.is_full();
             let is_index_behind = self
                 .told
                 .is_some_and(|told| told.scl.bytes_since(self.told_indexed) > INDEX_NEARLY_THERE);
@@ -117,7 +142,7 @@ impl AppendStream {
 
     /// Handles a change of the segment's view.
     fn on_change(&mut self) -> Option<AppendReply> {
-        let (epoch, _) = self.writer?;
+        let epoch = self.context.epoch;
         let header = AppendHeader {
             epoch,
             vdl: Lsn::INVALID,
@@ -125,7 +150,7 @@ impl AppendStream {
             has_records: true,
             ends_lease: false,
         };
-        if let Some(refused) = self.segment.ends_connection(header) {
+        if let Some(refused) = self.open.segment.ends_connection(header) {
             return Some(self.refuse(*refused));
         }
         if let Some(message) = self.stalled.take() {
@@ -135,40 +160,16 @@ impl AppendStream {
         (self.told != Some(ack)).then(|| self.acknowledge())
     }
 
-    fn on_message(&mut self, mut message: AppendRequest) -> Option<Result<AppendReply, Status>> {
-        match self.introduced(&mut message) {
-            Ok(epoch) => match self.complete(message) {
-                Ok(message) => self.accept(epoch, message).map(Ok),
-                Err(status) => {
-                    self.has_ended = true;
-                    Some(Err(status))
-                }
-            },
-            Err(Introduction::Refused(refused)) => Some(Ok(self.refuse(*refused))),
-            Err(Introduction::Failed(status)) => {
+    /// Handles a message. Permission to write is checked for each of them, because tokens expire.
+    fn on_message(&mut self, message: AppendRequest) -> Option<Result<AppendReply, Status>> {
+        let permitted = self.grant.may(Right::Write, self.context.volume);
+        match permitted.and_then(|()| self.complete(message)) {
+            Ok(message) => self.accept(self.context.epoch, message).map(Ok),
+            Err(status) => {
                 self.has_ended = true;
                 Some(Err(status))
             }
         }
-    }
-
-    /// Returns the writer's epoch. The first message identifies the writer and the segment. Permission to write is
-    /// checked for each message, because tokens expire.
-    fn introduced(&mut self, message: &mut AppendRequest) -> Result<Epoch, Introduction> {
-        if let Some((epoch, volume)) = self.writer {
-            self.grant.may(Right::Write, volume)?;
-            return Ok(epoch);
-        }
-        let missing = || Status::invalid_argument("the first message has no context");
-        let context = message.context.take().ok_or_else(missing)?;
-        let context = RequestContext::try_from(context).map_err(Status::from)?;
-        self.grant.may(Right::Write, context.volume)?;
-        self.segment
-            .check_context(&context)
-            .map_err(Introduction::Refused)?;
-        self.writer = Some((context.epoch, context.volume));
-        tracing::debug!(segment = %context.segment, epoch = %context.epoch, "a writer's stream begins");
-        Ok(context.epoch)
     }
 
     /// Reassembles large records that come in several messages. The last one becomes the message with all of the
@@ -231,8 +232,8 @@ impl AppendStream {
             records: message.records.clone(),
             vdl,
         });
-        self.segment.learn_log_end(epoch, Lsn(message.log_end_lsn));
-        match self.segment.append(header, batch) {
+        self.open.segment.learn_log_end(epoch, Lsn(message.log_end_lsn));
+        match self.open.segment.append(header, batch) {
             AppendOutcome::Queued => {
                 self.in_gap = false;
                 None
@@ -241,7 +242,7 @@ impl AppendStream {
             AppendOutcome::Gap if self.in_gap => None,
             AppendOutcome::Gap => {
                 self.in_gap = true;
-                if let Err(refused) = self.segment.refuse_if_left_behind() {
+                if let Err(refused) = self.open.segment.refuse_if_left_behind() {
                     return Some(self.refuse(*refused));
                 }
                 Some(AppendReply {
@@ -285,15 +286,4 @@ struct Partial {
     /// The first message without its records. `more_bytes` is the number of bytes that are still to come.
     message: AppendRequest,
     records: BytesMut,
-}
-
-enum Introduction {
-    Refused(Box<Refused>),
-    Failed(Status),
-}
-
-impl From<Status> for Introduction {
-    fn from(status: Status) -> Introduction {
-        Introduction::Failed(status)
-    }
 }

@@ -8,9 +8,9 @@ use tokio::sync::mpsc;
 use tonic::Status;
 use types::Lsn;
 
-use super::read_gate::{Admission, EpochRule, NoAnswer, ReadGate, blocking};
+use super::read_gate::{Admission, EpochRule, blocking};
 use crate::access::Grant;
-use crate::derived::Derived;
+use crate::node::{NoAnswer, Segments};
 
 /// How often to check whether the reader is still there and still permitted to read.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -21,13 +21,12 @@ pub(super) type Answer = Result<v1::HeldReadPoint, Status>;
 /// Holds the read point until the reader disconnects, the epoch changes, the node stops, or too much would have to be
 /// kept for it.
 pub(super) async fn hold(
-    gate: Arc<dyn ReadGate>,
-    derived: Arc<Derived>,
+    segments: Arc<Segments>,
     grant: Grant,
     request: v1::HoldReadPointRequest,
     answers: mpsc::Sender<Answer>,
 ) {
-    let last = match hold_while_admitted(&gate, &derived, grant, request, &answers).await {
+    let last = match hold_while_admitted(&segments, grant, request, &answers).await {
         Ok(()) => return,
         Err(NoAnswer::Refused(refused)) => Ok(v1::HeldReadPoint {
             refused: Some(refused.into()),
@@ -39,15 +38,15 @@ pub(super) async fn hold(
 }
 
 async fn hold_while_admitted(
-    gate: &Arc<dyn ReadGate>,
-    derived: &Arc<Derived>,
+    segments: &Arc<Segments>,
     grant: Grant,
     request: v1::HoldReadPointRequest,
     answers: &mpsc::Sender<Answer>,
 ) -> Result<(), NoAnswer> {
-    let admission = Admission::new(gate, grant, request.context, EpochRule::Started)?;
+    let admission = Admission::new(segments, grant, request.context, EpochRule::Started).await?;
+    let derived = &admission.open.derived;
     let at = Lsn(request.lsn);
-    admission.wait_readable(derived, at).await?;
+    admission.wait_readable(at).await?;
     let held = blocking(derived, move |derived| derived.hold(at)).await?;
     tracing::debug!(%at, "holds a read point");
     // A node that is stopping removes its base first, and a held read point must not keep its store open.

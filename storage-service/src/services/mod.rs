@@ -1,6 +1,6 @@
 //! The node's gRPC services: wire messages in, calls to segment and derived state, wire messages out.
 //!
-//! Wire types stop here.
+//! Each request is checked for its permission before its segment is looked up. Wire types stop here.
 
 mod admin;
 mod append_stream;
@@ -11,13 +11,13 @@ mod read_gate;
 mod segment;
 mod slots;
 mod state;
+mod status;
 mod succession;
 mod wal;
 
 pub use admin::AdminService;
 pub use pages::PagesService;
 pub use peer::PeerService;
-pub use read_gate::ReadGate;
 pub use segment::SegmentService;
 pub use slots::SlotsService;
 pub use state::StateService;

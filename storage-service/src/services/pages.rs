@@ -1,7 +1,7 @@
 //! `Pages`: pages and sizes of relations at an LSN.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -17,10 +17,10 @@ use tonic::{Request, Response, Status, Streaming};
 use types::{ComputeId, Lsn, PageKey, RelFork, SlruKind};
 
 use super::hold;
-use super::read_gate::{Admission, EpochRule, NoAnswer, ReadGate, blocking};
+use super::read_gate::{Admission, EpochRule, blocking};
 use crate::access::Grant;
 use crate::derived::{Derived, DerivedError, ReadPage};
-use crate::metrics::PageRequests;
+use crate::node::{NoAnswer, Segments};
 
 /// How many questions of one stream to process at a time; more wait.
 const MAX_QUESTIONS: usize = 64;
@@ -41,18 +41,13 @@ static INLINE: Semaphore = Semaphore::const_new(1);
 /// The `Pages` gRPC service.
 #[derive(Clone)]
 pub struct PagesService {
-    gate: Arc<dyn ReadGate>,
-    derived: Arc<Derived>,
-    requests: Arc<PageRequests>,
+    segments: Arc<Segments>,
+    refused: Arc<AtomicU64>,
 }
 
 impl PagesService {
-    pub fn new(gate: Arc<dyn ReadGate>, derived: Arc<Derived>, requests: Arc<PageRequests>) -> PagesService {
-        PagesService {
-            gate,
-            derived,
-            requests,
-        }
+    pub fn new(segments: Arc<Segments>, refused: Arc<AtomicU64>) -> PagesService {
+        PagesService { segments, refused }
     }
 
     /// Answers a question of a stream. Returns the answer with the permit for its memory, which is held until the
@@ -79,14 +74,10 @@ impl PagesService {
 
     /// Answers a request. A refusal is a reply too.
     async fn reply(&self, grant: Grant, request: v1::GetPagesRequest) -> Result<v1::GetPagesReply, Status> {
-        let started = Instant::now();
         match self.pages(grant, request).await {
-            Ok(reply) => {
-                self.requests.answered.record(started.elapsed());
-                Ok(reply)
-            }
+            Ok(reply) => Ok(reply),
             Err(NoAnswer::Refused(refused)) => {
-                self.requests.refused.fetch_add(1, Ordering::Relaxed);
+                self.refused.fetch_add(1, Ordering::Relaxed);
                 Ok(v1::GetPagesReply {
                     refused: Some(refused.into()),
                     ..Default::default()
@@ -97,7 +88,9 @@ impl PagesService {
     }
 
     async fn pages(&self, grant: Grant, request: v1::GetPagesRequest) -> Result<v1::GetPagesReply, NoAnswer> {
-        let admission = Admission::new(&self.gate, grant, request.context, EpochRule::Started)?;
+        let started = Instant::now();
+        let admission = Admission::new(&self.segments, grant, request.context, EpochRule::Started).await?;
+        let derived = &admission.open.derived;
         let (lsn, not_modified_since) = (Lsn(request.lsn), Lsn(request.not_modified_since));
         if request.blocks.len() > MAX_BLOCKS || lsn < not_modified_since {
             let problem = format!(
@@ -106,16 +99,17 @@ impl PagesService {
             );
             return Err(NoAnswer::Failed(Status::invalid_argument(problem)));
         }
-        let readable = admission.wait_readable(&self.derived, not_modified_since).await?;
+        let readable = admission.wait_readable(not_modified_since).await?;
         let at = lsn.min(readable);
         let keys = keys(request.fork, request.slru, &request.blocks)?;
         let is_small = keys.len() <= MAX_BLOCKS_INLINE;
         let pages = if let Some(_permit) = is_small.then(|| INLINE.try_acquire().ok()).flatten() {
-            self.derived.pages(&keys, at)?
+            derived.pages(&keys, at)?
         } else {
-            blocking(&self.derived, move |derived| derived.pages(&keys, at)).await?
+            blocking(derived, move |derived| derived.pages(&keys, at)).await?
         };
         admission.check()?;
+        admission.open.page_request_time.record(started.elapsed());
         Ok(v1::GetPagesReply {
             pages: pages.into_iter().map(page).collect(),
             lsn: at.0,
@@ -129,13 +123,14 @@ impl PagesService {
     ) -> Result<v1::GetUnchangedReply, NoAnswer> {
         let grant = Grant::of(&request)?;
         let request = request.into_inner();
-        let admission = Admission::new(&self.gate, grant, request.context, EpochRule::Started)?;
+        let admission = Admission::new(&self.segments, grant, request.context, EpochRule::Started).await?;
+        let derived = &admission.open.derived;
         let fork = fork(request.fork)?;
         let (since, at) = (Lsn(request.since), Lsn(request.lsn));
-        admission.wait_readable(&self.derived, at).await?;
+        admission.wait_readable(at).await?;
         let first_block = request.first_block;
         let look = move |derived: &Derived| derived.unchanged(fork, first_block, since, at);
-        let unchanged = blocking(&self.derived, look).await?;
+        let unchanged = blocking(derived, look).await?;
         admission.check()?;
         Ok(v1::GetUnchangedReply {
             unchanged: Bytes::copy_from_slice(&unchanged.to_le_bytes()),
@@ -151,10 +146,11 @@ impl PagesService {
     ) -> Result<(), NoAnswer> {
         let grant = Grant::of(&request)?;
         let request = request.into_inner();
-        let _admission = Admission::new(&self.gate, grant, request.context, EpochRule::Started)?;
+        let admission = Admission::new(&self.segments, grant, request.context, EpochRule::Started).await?;
+        let derived = &admission.open.derived;
         let by = uuid_from_wire(&request.compute, "the replica").map_err(Status::from)?;
         let at = Lsn(request.lsn);
-        let kept = blocking(&self.derived, move |derived| {
+        let kept = blocking(derived, move |derived| {
             Ok(match derived.keep_readable(ComputeId(by), at) {
                 Err(error @ DerivedError::TooOld { .. }) => Err(error),
                 other => Ok(other?),
@@ -165,7 +161,7 @@ impl PagesService {
             return Err(too_old.into());
         }
         // A node that does not have the log yet cannot answer reads there.
-        let indexed = self.derived.wait_indexed(at, KEEP_PATIENCE).await;
+        let indexed = derived.wait_indexed(at, KEEP_PATIENCE).await;
         if indexed < at {
             let message =
                 format!("{at} was requested, but this node has indexed the log only up to {indexed}");
@@ -180,11 +176,12 @@ impl PagesService {
     ) -> Result<v1::GetRelationSizeReply, NoAnswer> {
         let grant = Grant::of(&request)?;
         let request = request.into_inner();
-        let admission = Admission::new(&self.gate, grant, request.context, EpochRule::Started)?;
+        let admission = Admission::new(&self.segments, grant, request.context, EpochRule::Started).await?;
+        let derived = &admission.open.derived;
         let fork = fork(request.fork)?;
         let at = Lsn(request.lsn);
-        admission.wait_readable(&self.derived, at).await?;
-        let size = blocking(&self.derived, move |derived| derived.relation_size(fork, at)).await?;
+        admission.wait_readable(at).await?;
+        let size = blocking(derived, move |derived| derived.relation_size(fork, at)).await?;
         admission.check()?;
         Ok(v1::GetRelationSizeReply {
             exists: size.is_some(),
@@ -310,8 +307,8 @@ impl Pages for PagesService {
     ) -> Result<Response<Self::HoldReadPointStream>, Status> {
         let (sender, receiver) = mpsc::channel(1);
         let grant = Grant::of(&request)?;
-        let (gate, derived) = (Arc::clone(&self.gate), Arc::clone(&self.derived));
-        tokio::spawn(hold::hold(gate, derived, grant, request.into_inner(), sender));
+        let segments = Arc::clone(&self.segments);
+        tokio::spawn(hold::hold(segments, grant, request.into_inner(), sender));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 }

@@ -7,11 +7,13 @@ use futures::Stream;
 use proto::convert::{PeerQuestion, PullRequest};
 use proto::v1;
 use proto::v1::peer_server::Peer;
+use quorum::catch_up::Progress;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::read_gate::send;
+use crate::node::{NoAnswer, Segments};
 use crate::segment::Segment;
 use crate::segment::catch_up::CHUNK_BYTES;
 
@@ -20,12 +22,12 @@ const CHUNKS_AHEAD: usize = 4;
 
 /// The `Peer` gRPC service.
 pub struct PeerService {
-    segment: Arc<Segment>,
+    segments: Arc<Segments>,
 }
 
 impl PeerService {
-    pub fn new(segment: Arc<Segment>) -> PeerService {
-        PeerService { segment }
+    pub fn new(segments: Arc<Segments>) -> PeerService {
+        PeerService { segments }
     }
 }
 
@@ -35,10 +37,19 @@ impl Peer for PeerService {
 
     async fn gossip(&self, request: Request<v1::PeerQuestion>) -> Result<Response<v1::PeerState>, Status> {
         let question = PeerQuestion::try_from(request.into_inner())?;
-        let answer = match self.segment.answer_peer(&question) {
+        let asker = Progress {
+            epoch: question.landmarks.first().copied().unwrap_or_default(),
+            scl: question.intact,
+        };
+        let found = self
+            .segments
+            .find_for_gossip(&question.context, |closed| closed.progress() > asker)
+            .await;
+        let answer = match found.and_then(|open| open.segment.answer_peer(&question).map_err(NoAnswer::from))
+        {
             Ok(answer) => answer.into(),
-            Err(refused) => v1::PeerState {
-                refused: Some((*refused).into()),
+            Err(error) => v1::PeerState {
+                refused: Some(error.into_refusal()?),
                 ..v1::PeerState::default()
             },
         };
@@ -50,9 +61,18 @@ impl Peer for PeerService {
         request: Request<v1::PullLogRequest>,
     ) -> Result<Response<Self::PullLogStream>, Status> {
         let request = PullRequest::try_from(request.into_inner())?;
+        let open = match self.segments.find(&request.context).await {
+            Ok(open) => open,
+            Err(error) => {
+                let chunk = v1::LogChunk {
+                    refused: Some(error.into_refusal()?),
+                    ..v1::LogChunk::default()
+                };
+                return Ok(Response::new(Box::pin(tokio_stream::once(Ok(chunk)))));
+            }
+        };
         let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-        let segment = Arc::clone(&self.segment);
-        tokio::task::spawn_blocking(move || hand_out(&segment, &request, &sender));
+        tokio::task::spawn_blocking(move || hand_out(&open.segment, &request, &sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }

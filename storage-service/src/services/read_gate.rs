@@ -6,30 +6,14 @@ use std::time::Duration;
 
 use proto::v1;
 use quorum::{Refusal, Refused, RequestContext};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 use types::{Epoch, Lsn};
 
 use crate::access::{Grant, Right};
 use crate::derived::{Derived, DerivedError};
 use crate::log::LogView;
-
-/// The parts of the segment's state that a read depends on.
-pub trait ReadGate: Send + Sync + 'static {
-    /// Checks whether the request is for this segment of this volume.
-    ///
-    /// # Errors
-    /// The reason why it is not.
-    fn check_segment(&self, context: &RequestContext) -> Result<(), Refused>;
-
-    /// Returns a receiver that follows epochs and watermarks.
-    fn subscribe(&self) -> watch::Receiver<LogView>;
-
-    /// Returns the current epochs and watermarks.
-    fn view(&self) -> LogView {
-        *self.subscribe().borrow()
-    }
-}
+use crate::node::{NoAnswer, OpenSegment, Segments};
 
 /// Whether a request must name the started epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,28 +26,10 @@ pub enum EpochRule {
 
 /// A reader's right to an answer, checked before the work and again before the answer is sent.
 pub struct Admission {
-    gate: Arc<dyn ReadGate>,
+    pub open: Arc<OpenSegment>,
     grant: Grant,
     context: RequestContext,
     rule: EpochRule,
-}
-
-/// The reason why there is no answer, which is reported either in the reply or as an error of the call.
-pub enum NoAnswer {
-    Refused(Refused),
-    Failed(Status),
-}
-
-impl From<Refused> for NoAnswer {
-    fn from(refused: Refused) -> Self {
-        NoAnswer::Refused(refused)
-    }
-}
-
-impl From<Status> for NoAnswer {
-    fn from(status: Status) -> Self {
-        NoAnswer::Failed(status)
-    }
 }
 
 impl From<DerivedError> for NoAnswer {
@@ -91,22 +57,23 @@ impl From<DerivedError> for NoAnswer {
 }
 
 impl Admission {
-    /// Checks a request's context.
+    /// Finds a request's segment, and checks its context.
     ///
     /// # Errors
     /// The context is invalid, or gives no right to an answer here.
-    pub fn new(
-        gate: &Arc<dyn ReadGate>,
+    pub async fn new(
+        segments: &Arc<Segments>,
         grant: Grant,
         context: Option<v1::Context>,
         rule: EpochRule,
     ) -> Result<Admission, NoAnswer> {
         let context = context.ok_or_else(|| Status::invalid_argument("the context is missing"));
-        let context = context.and_then(|context| Ok(RequestContext::try_from(context)?));
+        let context = RequestContext::try_from(context?)?;
+        grant.may(Right::Read, context.volume)?;
         let admission = Admission {
-            gate: Arc::clone(gate),
+            open: segments.find(&context).await?,
             grant,
-            context: context.map_err(NoAnswer::Failed)?,
+            context,
             rule,
         };
         admission.check()?;
@@ -119,12 +86,14 @@ impl Admission {
     /// The same as for [`Admission::new`].
     pub fn check(&self) -> Result<(), NoAnswer> {
         self.grant.may(Right::Read, self.context.volume)?;
-        self.gate.check_segment(&self.context)?;
-        Ok(check_epoch(self.context.epoch, self.rule, &self.gate.view())?)
+        let segment = &self.open.segment;
+        segment.check_context(&self.context)?;
+        segment.with_machine(|machine| machine.check_undamaged(segment.now()))?;
+        Ok(check_epoch(self.context.epoch, self.rule, &self.view())?)
     }
 
     pub fn view(&self) -> LogView {
-        self.gate.view()
+        *self.open.segment.subscribe().borrow()
     }
 
     /// Returns the last position that the requester may see. Only the writer may see log that is not durable in the
@@ -133,7 +102,7 @@ impl Admission {
         if self.grant.could_write(self.context.volume) {
             Lsn::MAX
         } else {
-            self.gate.view().vdl
+            self.view().vdl
         }
     }
 
@@ -142,9 +111,10 @@ impl Admission {
     ///
     /// # Errors
     /// `at` is still not readable after that time.
-    pub async fn wait_readable(&self, derived: &Derived, at: Lsn) -> Result<Lsn, Refused> {
+    pub async fn wait_readable(&self, at: Lsn) -> Result<Lsn, Refused> {
+        let derived = &self.open.derived;
         let patience = derived.read_wait();
-        let mut view = self.gate.subscribe();
+        let mut view = self.open.segment.subscribe();
         // The writer reports the VDL to each segment with its next message.
         if self.visible_end() < at {
             let durable = view.wait_for(|view| view.vdl >= at);

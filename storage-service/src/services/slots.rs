@@ -11,18 +11,17 @@ use types::Lsn;
 
 use super::segment::blocking;
 use crate::access::{Grant, Right};
-use crate::derived::Derived;
+use crate::node::Segments;
 use crate::segment::Segment;
 
 /// The `Slots` gRPC service.
 pub struct SlotsService {
-    segment: Arc<Segment>,
-    derived: Arc<Derived>,
+    segments: Arc<Segments>,
 }
 
 impl SlotsService {
-    pub fn new(segment: Arc<Segment>, derived: Arc<Derived>) -> SlotsService {
-        SlotsService { segment, derived }
+    pub fn new(segments: Arc<Segments>) -> SlotsService {
+        SlotsService { segments }
     }
 }
 
@@ -36,9 +35,28 @@ impl Slots for SlotsService {
         let v1::LoadSlotsRequest { context, known } = request.into_inner();
         let context = RequestContext::try_from(context.ok_or(WireError::Missing("the context"))?)?;
         grant.may(Right::Read, context.volume)?;
-        let known = SlotsVersion::from(known.unwrap_or_default());
+        let known = known.map(SlotsVersion::from);
+        let found = match known {
+            // Peers ask periodically whether there is a newer version than theirs.
+            Some(_) => {
+                self.segments
+                    .find_for_gossip(&context, |closed| closed.slots_version > known)
+                    .await
+            }
+            None => self.segments.find(&context).await,
+        };
+        let open = match found {
+            Ok(open) => open,
+            Err(error) => {
+                return Ok(Response::new(v1::LoadSlotsReply {
+                    refused: Some(error.into_refusal()?),
+                    ..Default::default()
+                }));
+            }
+        };
+        let known = known.unwrap_or_default();
         let mut reply = v1::LoadSlotsReply::default();
-        match blocking(&self.segment, move |segment| segment.load_slots(&context)).await? {
+        match blocking(&open.segment, move |segment| segment.load_slots(&context)).await? {
             Ok(saved) => reply.saved = (saved.version > known).then(|| saved.as_ref().into()),
             Err(refused) => reply.refused = Some((*refused).into()),
         }
@@ -59,7 +77,16 @@ impl Slots for SlotsService {
                 "the version of the slots is of another epoch",
             ));
         }
-        let derived = Arc::clone(&self.derived);
+        let open = match self.segments.find(&context).await {
+            Ok(open) => open,
+            Err(error) => {
+                return Ok(Response::new(v1::SaveSlotsReply {
+                    refused: Some(error.into_refusal()?),
+                    ..Default::default()
+                }));
+            }
+        };
+        let derived = Arc::clone(&open.derived);
         let save = move |segment: &Segment| {
             let refused = segment.save_slots(&context, saved).err();
             let wal_start = derived.wal_start(segment.log().begin());
@@ -68,6 +95,6 @@ impl Slots for SlotsService {
                 refused: refused.map(|refused| (*refused).into()),
             }
         };
-        blocking(&self.segment, save).await.map(Response::new)
+        blocking(&open.segment, save).await.map(Response::new)
     }
 }

@@ -11,9 +11,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::Lsn;
 
-use super::read_gate::{Admission, EpochRule, NoAnswer, ReadGate, blocking_long, send};
+use super::read_gate::{Admission, EpochRule, blocking_long, send};
 use crate::access::Grant;
 use crate::derived::{Derived, ImagePart};
+use crate::node::{NoAnswer, Segments};
 
 /// How many parts may wait for the network.
 const PARTS_IN_FLIGHT: usize = 4;
@@ -22,21 +23,19 @@ const INDEX_WAIT: Duration = Duration::from_secs(60);
 
 /// The `State` gRPC service.
 pub struct StateService {
-    gate: Arc<dyn ReadGate>,
-    derived: Arc<Derived>,
+    segments: Arc<Segments>,
 }
 
 type Chunk = Result<v1::ComputeImageChunk, Status>;
 
 impl StateService {
-    pub fn new(gate: Arc<dyn ReadGate>, derived: Arc<Derived>) -> StateService {
-        StateService { gate, derived }
+    pub fn new(segments: Arc<Segments>) -> StateService {
+        StateService { segments }
     }
 }
 
 async fn stream_image(
-    gate: Arc<dyn ReadGate>,
-    derived: Arc<Derived>,
+    segments: Arc<Segments>,
     request: Request<v1::GetComputeImageRequest>,
     chunks: mpsc::Sender<Chunk>,
 ) -> Result<(), NoAnswer> {
@@ -48,10 +47,11 @@ async fn stream_image(
     } else {
         EpochRule::Started
     };
-    let admission = Admission::new(&gate, grant, request.context, rule)?;
-    let at = read_at(&admission, &derived, Lsn(request.lsn)).await?;
+    let admission = Admission::new(&segments, grant, request.context, rule).await?;
+    let derived = &admission.open.derived;
+    let at = read_at(&admission, derived, Lsn(request.lsn)).await?;
     let sender = chunks.clone();
-    let image = blocking_long(&derived, move |derived| {
+    let image = blocking_long(derived, move |derived| {
         derived.compute_image(at, control_file_only, &mut |part| send(&sender, Ok(chunk(part))))
     });
     image.await?;
@@ -70,7 +70,7 @@ async fn read_at(admission: &Admission, derived: &Derived, asked: Lsn) -> Result
             .max(derived.applied_lsn()));
     }
     if asked > admission.visible_end() {
-        admission.wait_readable(derived, asked).await?;
+        admission.wait_readable(asked).await?;
     }
     let indexed = derived.wait_indexed(asked, INDEX_WAIT).await;
     if indexed < asked {
@@ -98,9 +98,9 @@ impl State for StateService {
         request: Request<v1::GetComputeImageRequest>,
     ) -> Result<Response<Self::GetComputeImageStream>, Status> {
         let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
-        let (gate, derived) = (Arc::clone(&self.gate), Arc::clone(&self.derived));
+        let segments = Arc::clone(&self.segments);
         tokio::spawn(async move {
-            let last = match stream_image(gate, derived, request, sender.clone()).await {
+            let last = match stream_image(segments, request, sender.clone()).await {
                 Ok(()) => return,
                 Err(NoAnswer::Refused(refused)) => Ok(v1::ComputeImageChunk {
                     refused: Some(refused.into()),

@@ -1,4 +1,4 @@
-//! `Succession`: the announcements of the volume's servers. No request waits for the disk.
+//! `Succession`: the announcements of the volume's servers. No request to an open segment waits for the disk.
 
 use std::sync::Arc;
 
@@ -11,31 +11,39 @@ use tonic::{Request, Response, Status};
 use types::ComputeId;
 
 use crate::access::{Grant, Right};
+use crate::node::{NoAnswer, Segments};
 use crate::segment::Segment;
 
 /// The `Succession` gRPC service.
 pub struct SuccessionService {
-    segment: Arc<Segment>,
+    segments: Arc<Segments>,
 }
 
 impl SuccessionService {
-    pub fn new(segment: Arc<Segment>) -> SuccessionService {
-        SuccessionService { segment }
+    pub fn new(segments: Arc<Segments>) -> SuccessionService {
+        SuccessionService { segments }
+    }
+
+    async fn reply(
+        &self,
+        context: &RequestContext,
+        ask: impl FnOnce(&Segment) -> Result<Outlook, Box<Refused>>,
+    ) -> Result<Response<v1::OutlookReply>, Status> {
+        let found = self.segments.find(context).await;
+        Ok(Response::new(
+            match found.and_then(|open| ask(&open.segment).map_err(NoAnswer::from)) {
+                Ok(outlook) => outlook.into(),
+                Err(error) => v1::OutlookReply {
+                    refused: Some(error.into_refusal()?),
+                    ..v1::OutlookReply::default()
+                },
+            },
+        ))
     }
 }
 
 fn context_of(wire: Option<v1::Context>) -> Result<RequestContext, WireError> {
     wire.ok_or(WireError::Missing("the context"))?.try_into()
-}
-
-fn reply(outcome: Result<Outlook, Box<Refused>>) -> Response<v1::OutlookReply> {
-    Response::new(match outcome {
-        Ok(outlook) => outlook.into(),
-        Err(refused) => v1::OutlookReply {
-            refused: Some((*refused).into()),
-            ..v1::OutlookReply::default()
-        },
-    })
 }
 
 #[tonic::async_trait]
@@ -52,7 +60,10 @@ impl Succession for SuccessionService {
         };
         grant.may(needed, context.volume)?;
         let may_write = grant.could_write(context.volume);
-        Ok(reply(self.segment.announce(&context, announcement, may_write)))
+        self.reply(&context, |segment| {
+            segment.announce(&context, announcement, may_write)
+        })
+        .await
     }
 
     async fn get_outlook(
@@ -62,8 +73,10 @@ impl Succession for SuccessionService {
         let grant = Grant::of(&request)?;
         let context = context_of(request.into_inner().context)?;
         grant.may(Right::Read, context.volume)?;
-        let checked = self.segment.check_context(&context);
-        Ok(reply(checked.map(|()| self.segment.outlook())))
+        self.reply(&context, |segment| {
+            segment.check_context(&context).map(|()| segment.outlook())
+        })
+        .await
     }
 
     async fn order_handover(
@@ -75,6 +88,7 @@ impl Succession for SuccessionService {
         let context = context_of(request.context)?;
         grant.may(Right::Write, context.volume)?;
         let successor = ComputeId(uuid_from_wire(&request.successor, "the successor")?);
-        Ok(reply(self.segment.order_handover(&context, successor)))
+        self.reply(&context, |segment| segment.order_handover(&context, successor))
+            .await
     }
 }

@@ -9,9 +9,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::Lsn;
 
-use super::read_gate::{Admission, EpochRule, NoAnswer, ReadGate, blocking_long, send};
+use super::read_gate::{Admission, EpochRule, blocking_long, send};
 use crate::access::Grant;
-use crate::derived::Derived;
+use crate::node::{NoAnswer, Segments};
 
 /// How many pieces may wait for the network.
 const PIECES_IN_FLIGHT: usize = 4;
@@ -20,34 +20,33 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// The `Wal` gRPC service.
 pub struct WalService {
-    gate: Arc<dyn ReadGate>,
-    derived: Arc<Derived>,
+    segments: Arc<Segments>,
 }
 
 type Chunk = Result<v1::WalChunk, Status>;
 
 impl WalService {
-    pub fn new(gate: Arc<dyn ReadGate>, derived: Arc<Derived>) -> WalService {
-        WalService { gate, derived }
+    pub fn new(segments: Arc<Segments>) -> WalService {
+        WalService { segments }
     }
 }
 
 async fn stream_wal(
-    gate: Arc<dyn ReadGate>,
-    derived: Arc<Derived>,
+    segments: Arc<Segments>,
     request: Request<v1::ReadWalRequest>,
     chunks: mpsc::Sender<Chunk>,
 ) -> Result<(), NoAnswer> {
     let grant = Grant::of(&request)?;
     let request = request.into_inner();
-    let admission = Admission::new(&gate, grant, request.context, EpochRule::Started)?;
+    let admission = Admission::new(&segments, grant, request.context, EpochRule::Started).await?;
+    let derived = &admission.open.derived;
     let (start, end) = (Lsn(request.start_lsn), Lsn(request.end_lsn));
     if start > end {
         let problem = format!("the range starts at {start} and ends before it at {end}");
         return Err(NoAnswer::Failed(Status::invalid_argument(problem)));
     }
-    admission.wait_readable(&derived, end).await?;
-    let read = blocking_long(&derived, move |derived| {
+    admission.wait_readable(end).await?;
+    let read = blocking_long(derived, move |derived| {
         derived.read_wal(start, end, &mut |lsn, wal| send_pieces(&chunks, lsn, wal))
     });
     read.await?;
@@ -82,9 +81,9 @@ impl Wal for WalService {
         request: Request<v1::ReadWalRequest>,
     ) -> Result<Response<Self::ReadWalStream>, Status> {
         let (sender, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
-        let (gate, derived) = (Arc::clone(&self.gate), Arc::clone(&self.derived));
+        let segments = Arc::clone(&self.segments);
         tokio::spawn(async move {
-            let last = match stream_wal(gate, derived, request, sender.clone()).await {
+            let last = match stream_wal(segments, request, sender.clone()).await {
                 Ok(()) => return,
                 Err(NoAnswer::Refused(refused)) => Ok(v1::WalChunk {
                     refused: Some(refused.into()),

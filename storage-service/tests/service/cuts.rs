@@ -15,7 +15,7 @@ use uuid::Uuid;
 use wal::RawRecord;
 
 use crate::derived_support::{BASE, FACTS, WalWriter, main_fork};
-use crate::log_support::{MachineDisk, Place, batch, epoch, history};
+use crate::log_support::{MachineDisk, Place, batch, epoch, history, open_segment};
 
 const VOLUME: VolumeId = VolumeId(Uuid::from_u128(9));
 const IMPORTED: Base = Base {
@@ -66,7 +66,7 @@ impl Site {
             log: LogSettings::default(),
             tls: None,
         };
-        let segment = Segment::open(Arc::new(RealDisk), dir, settings).unwrap();
+        let segment = open_segment(Arc::new(RealDisk), dir, settings);
         let member = SegmentMember {
             segment: segment.id(),
             node: NodeName("node-1".into()),

@@ -1,6 +1,5 @@
 //! Failovers that fail, with six real nodes and the real client, but without PostgreSQL.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use client::{TakeError, TakeRequest, Taken, renew_volume, take_volume};
@@ -33,7 +32,7 @@ impl Rival {
 
     async fn promise(&self, six: &Six, writer: &Writer, nodes: &[usize]) {
         for &index in nodes {
-            let segment = Arc::clone(six.node(index).segment());
+            let segment = six.segment(index);
             let request = PromiseRequest {
                 context: RequestContext {
                     epoch: self.epoch,
@@ -50,7 +49,7 @@ impl Rival {
 
     async fn start(&self, six: &Six, writer: &Writer, start_lsn: Lsn, nodes: &[usize]) {
         for &index in nodes {
-            let segment = Arc::clone(six.node(index).segment());
+            let segment = six.segment(index);
             let mut history = writer.attachment.history.clone();
             let entry = HistoryEntry {
                 epoch: self.epoch,
@@ -198,7 +197,7 @@ async fn a_rolled_back_directory_does_not_vote() {
     six.put_directory_back(0);
     six.start_node(0).await;
     let trouble = || {
-        let segment = six.node(0).segment();
+        let segment = six.segment(0);
         segment.with_machine(|machine| machine.trouble().map(str::to_owned))
     };
     let begun = std::time::Instant::now();

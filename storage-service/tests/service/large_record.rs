@@ -8,12 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{
-    AppendLimits, Appender, Attachment, ClientConfig, NoWalSource, OwnFiles, Source, TakeRequest, Taken,
-    Timeouts, WalBatch, import_base, take_volume,
+    AppendLimits, Appender, Attachment, ClientConfig, NoWalSource, NodeAdmin, OwnFiles, Source, TakeRequest,
+    Taken, Timeouts, WalBatch, import_base, take_volume,
 };
 use futures::stream;
-use proto::v1;
-use proto::v1::admin_client::AdminClient;
 use quorum::segment::CreateRequest;
 use storage_service::node::{Node, NodeConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -63,26 +61,25 @@ async fn slow_link(node: SocketAddr) -> SocketAddr {
 }
 
 /// Creates a volume on one node, which the client reaches at `address`.
-async fn volume(node: &Node, address: SocketAddr) -> (ClientConfig, Attachment) {
+async fn volume(address: SocketAddr) -> (ClientConfig, Attachment) {
     let mut config = ClientConfig::parse(&address.to_string()).expect("an address");
     config.transport.timeouts = TIMEOUTS;
+    let admin = NodeAdmin::new(&config.nodes[0], &client::Transport::default()).expect("an address");
+    let volume = VolumeId::random();
+    let segment = admin.new_segment(volume, None, 0).await.expect("a segment");
     let request = CreateRequest {
-        volume: VolumeId::random(),
+        volume,
         system_identifier: FACTS.system_identifier,
         membership: Membership::first(vec![SegmentMember {
-            segment: node.segment().id(),
+            segment,
             node: NodeName("a".to_owned()),
             az: AzName("az1".to_owned()),
             address: address.to_string(),
             way: Way::Stays,
         }]),
-        segment: node.segment().id(),
+        segment,
     };
-    let mut admin = AdminClient::connect(format!("http://{address}"))
-        .await
-        .expect("the node");
-    let created = admin.create_volume(v1::CreateVolumeRequest::from(request)).await;
-    assert_eq!(created.expect("an answer").into_inner().refused, None);
+    admin.assign_segment(request).await.expect("a member");
     let request = TakeRequest {
         owner: Owner {
             compute: ComputeId(Uuid::new_v4()),
@@ -129,7 +126,7 @@ async fn a_record_that_takes_longer_than_a_node_may_be_silent_is_sent_once() {
     let node = Node::start(NodeConfig::new("a", "az1", "127.0.0.1:0".to_owned(), data))
         .await
         .expect("a node");
-    let (config, attachment) = volume(&node, slow_link(node.address()).await).await;
+    let (config, attachment) = volume(slow_link(node.address()).await).await;
     let start = attachment.vdl;
     let appender = Appender::start(
         attachment,

@@ -6,7 +6,7 @@ use proto::v1;
 use proto::v1::pages_client::PagesClient;
 use quorum::RequestContext;
 use storage_service::metrics::Endpoint;
-use storage_service::node::{Node, NodeConfig};
+use storage_service::node::{Node, NodeConfig, VolumeLabel};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use types::{Epoch, SegmentId};
@@ -27,7 +27,7 @@ fn value(answer: &str, sample: &str) -> f64 {
     line.trim().parse().expect("a number")
 }
 
-/// Requests pages of a volume from a node that belongs to none, which refuses them.
+/// Requests pages of a segment that the node does not have.
 async fn ask_for_pages(node: &Node) {
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", node.address()))
         .expect("an address")
@@ -64,6 +64,12 @@ async fn a_scrape_has_the_nodes_figures_of_now() {
         .await
         .expect("the endpoint");
 
+    let volume = types::VolumeId::random();
+    let segment = node
+        .segments()
+        .add_empty(&VolumeLabel { volume, name: None }, 0)
+        .expect("a segment");
+    node.segments().open_volume(volume).await;
     let first = ask(endpoint.address(), "GET").await;
     assert!(first.starts_with("HTTP/1.1 200 OK\r\n"), "{first}");
     assert!(
@@ -77,11 +83,13 @@ async fn a_scrape_has_the_nodes_figures_of_now() {
         ("scl_lsn", 0.0),
         ("backlog_bytes", 0.0),
         ("pages_served_total", 0.0),
-        ("page_requests_refused_total", 0.0),
         ("log_sync_seconds_count", 0.0),
     ] {
-        assert_eq!(value(&first, &mine(name)), expected, "{name}");
+        let sample = format!("pg_quorum_{name}{{node=\"az1-1\",volume=\"{volume}\",segment=\"{segment}\"}}");
+        assert_eq!(value(&first, &sample), expected, "{name}");
     }
+    assert_eq!(value(&first, &mine("segments_open")), 1.0);
+    assert_eq!(value(&first, &mine("page_requests_refused_total")), 0.0);
     assert!(value(&first, &mine("disk_free_bytes")) > 0.0);
 
     ask_for_pages(&node).await;

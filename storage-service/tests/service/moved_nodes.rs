@@ -49,7 +49,7 @@ async fn a_running_writer_finds_nodes_that_have_all_moved_and_they_trim_their_lo
     writer.write_a_wal_segment();
     writer.write(4);
     wait_for("the logs are trimmed", || {
-        (0..6).all(|index| six.node(index).segment().log().begin() > begin)
+        (0..6).all(|index| six.segment(index).log().begin() > begin)
     })
     .await;
     let stats = writer.appender.stats();
@@ -82,10 +82,10 @@ async fn a_node_that_was_away_when_all_moved_gets_its_log_from_peers_at_a_takeov
     let _writer = Writer::new(&ready, &six.config());
     six.wait_for_log(5, end).await;
     // The addresses that it has learned survive a restart.
-    let known = six.node(5).segment().membership();
+    let known = six.segment(5).membership();
     six.stop_node(5).await;
     six.start_node(5).await;
-    assert_eq!(six.node(5).segment().membership(), known);
+    assert_eq!(six.segment(5).membership(), known);
     let addresses = known.unwrap().members.into_iter().map(|member| member.address);
     assert_eq!(addresses.collect::<Vec<_>>(), six.addresses);
 }
@@ -108,7 +108,7 @@ async fn nodes_that_have_swapped_their_addresses_are_not_taken_for_each_other() 
     let end = writer.commit(2).await;
     let stats = writer.appender.stats();
     for index in 0..2 {
-        let node = six.node(index).segment();
+        let node = six.segment(index);
         let seen = stats
             .iter()
             .find(|segment| segment.member.segment == node.id())
@@ -118,7 +118,7 @@ async fn nodes_that_have_swapped_their_addresses_are_not_taken_for_each_other() 
     }
     // The other nodes find them too.
     wait_for("both are heard by the third", || {
-        let peers = six.node(2).segment().peers();
+        let peers = six.segment(2).peers();
         let hears = |name: &str| peers.iter().any(|(node, scl)| node.0 == name && *scl >= end);
         hears("node-0") && hears("node-1")
     })
@@ -159,7 +159,7 @@ async fn whoever_answers_at_a_members_address_does_not_speak_for_another_member(
     writer.commit(1).await;
     let asked = Arc::new(AtomicU64::new(0));
     let impostor = Impostor {
-        poses_as: six.node(4).segment().id(),
+        poses_as: six.segment(4).id(),
         asked: Arc::clone(&asked),
     };
     six.stop_node(4).await;
@@ -169,7 +169,7 @@ async fn whoever_answers_at_a_members_address_does_not_speak_for_another_member(
     let serving = tokio::spawn(server.serve(address));
     wait_for("the impostor is asked", || asked.load(Ordering::Relaxed) >= 20).await;
     for index in 0..4 {
-        let peers = six.node(index).segment().peers();
+        let peers = six.segment(index).peers();
         assert!(peers.iter().all(|(_, scl)| *scl < Lsn::MAX), "{peers:?}");
     }
     serving.abort();

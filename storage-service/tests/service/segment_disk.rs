@@ -21,7 +21,7 @@ use uuid::Uuid;
 use wal::RawRecord;
 
 use crate::derived_support::{BASE, FACTS, WalWriter, main_fork};
-use crate::log_support::{batch, epoch, history};
+use crate::log_support::{batch, epoch, history, open_segment};
 
 const VOLUME: VolumeId = VolumeId(Uuid::from_u128(9));
 const FILE_BYTES: u64 = 64 << 10;
@@ -58,7 +58,7 @@ fn open(disk: Arc<dyn Disk>, dir: &Path, log: LogSettings) -> Arc<Segment> {
         log,
         tls: None,
     };
-    let segment = Segment::open(disk, dir, settings).unwrap();
+    let segment = open_segment(disk, dir, settings);
     segment.set_derived(Arc::new(NothingNeeded));
     segment
 }

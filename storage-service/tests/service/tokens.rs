@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use client::{CallError, ClientConfig, ConfigError, Timeouts, Transport, probe};
+use proto::convert::uuid_to_wire;
 use proto::v1;
 use proto::v1::admin_client::AdminClient;
 use proto::v1::pages_client::PagesClient;
@@ -17,7 +18,7 @@ use quorum::RequestContext;
 use quorum::segment::{CreateRequest, PromiseRequest, StartRequest};
 use quorum::succession::{Announcement, ServerReport, ServerState};
 use quorumctl::authority as certificates;
-use storage_service::node::Node;
+use storage_service::node::{Node, VolumeLabel};
 use tempfile::TempDir;
 use time::OffsetDateTime;
 use tls::Tls;
@@ -30,7 +31,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    SegmentMember, VolumeId, Way,
+    SegmentId, SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -42,6 +43,9 @@ const HOUR: Duration = Duration::from_secs(3600);
 struct Site {
     scratch: TempDir,
     node: Node,
+    /// The volume of the node's only segment.
+    volume: VolumeId,
+    segment: SegmentId,
 }
 
 impl Site {
@@ -55,7 +59,17 @@ impl Site {
             config.token_keys = Some(keys);
         })
         .await;
-        Site { scratch, node }
+        let volume = VolumeId::random();
+        let segment = node
+            .segments()
+            .add_empty(&VolumeLabel { volume, name: None }, 0)
+            .expect("a segment");
+        Site {
+            scratch,
+            node,
+            volume,
+            segment,
+        }
     }
 
     fn pki(&self) -> PathBuf {
@@ -88,7 +102,7 @@ impl Site {
 
     fn member(&self) -> SegmentMember {
         SegmentMember {
-            segment: self.node.segment().id(),
+            segment: self.segment,
             node: NodeName("a".to_owned()),
             az: AzName("az1".to_owned()),
             address: self.node.address().to_string(),
@@ -101,18 +115,26 @@ impl Site {
             volume,
             epoch: epoch(),
             membership_version: 1,
-            segment: self.node.segment().id(),
+            segment: self.segment,
         }
     }
 
-    fn create(&self, volume: VolumeId) -> v1::CreateVolumeRequest {
+    fn create(&self, volume: VolumeId) -> v1::AssignSegmentRequest {
         let request = CreateRequest {
             volume,
             system_identifier: 7,
             membership: Membership::first(vec![self.member()]),
-            segment: self.node.segment().id(),
+            segment: self.segment,
         };
         request.into()
+    }
+
+    fn delete(&self, volume: VolumeId) -> v1::DeleteSegmentRequest {
+        v1::DeleteSegmentRequest {
+            volume: uuid_to_wire(volume.0),
+            segment: uuid_to_wire(self.segment.0),
+            only_if_empty: false,
+        }
     }
 
     fn promise(&self, volume: VolumeId) -> v1::PromiseRequest {
@@ -190,6 +212,13 @@ impl Site {
                 slots: Vec::new(),
             }),
         };
+        let new = v1::NewSegmentRequest {
+            volume: uuid_to_wire(volume.0),
+            ..Default::default()
+        };
+        let retire = v1::RetireSegmentRequest {
+            context: Some(self.context(volume).into()),
+        };
         vec![
             (
                 "promise",
@@ -212,7 +241,7 @@ impl Site {
             ("save slots", code(calls.slots().save_slots(slots).await)),
             (
                 "create",
-                code(calls.admin().create_volume(self.create(volume)).await),
+                code(calls.admin().assign_segment(self.create(volume)).await),
             ),
             (
                 "import",
@@ -222,6 +251,12 @@ impl Site {
                         .import_base(tokio_stream::iter([self.import_header(volume)]))
                         .await,
                 ),
+            ),
+            ("new", code(calls.admin().new_segment(new).await)),
+            ("retire", code(calls.admin().retire_segment(retire).await)),
+            (
+                "delete",
+                code(calls.admin().delete_segment(self.delete(volume)).await),
             ),
         ]
     }
@@ -270,7 +305,17 @@ impl Site {
             ..v1::ReadWalRequest::default()
         };
         vec![
-            ("status", code(calls.segment().status(v1::StatusRequest {}).await)),
+            (
+                "status",
+                code(
+                    calls
+                        .segment()
+                        .status(v1::StatusRequest {
+                            volume: uuid_to_wire(volume.0),
+                        })
+                        .await,
+                ),
+            ),
             ("pages", code(calls.pages().get_pages(pages).await)),
             ("stream", first(calls.pages().stream_pages(question).await).await),
             ("unchanged", code(calls.pages().get_unchanged(unchanged).await)),
@@ -353,7 +398,7 @@ impl Calls {
     }
 
     async fn status(&self) -> Option<Code> {
-        code(self.segment().status(v1::StatusRequest {}).await)
+        code(self.segment().status(v1::StatusRequest::default()).await)
     }
 }
 
@@ -393,7 +438,7 @@ async fn a_request_without_a_token_that_counts_is_refused() {
     let site = Site::start().await;
     let theirs = site.scratch.path().join("theirs");
     authority(&theirs);
-    let volume = VolumeId::random();
+    let volume = site.volume;
     let good = token(&site.pki(), "good", volume, Role::Reader, HOUR);
     let expired = token(&site.pki(), "expired", volume, Role::Compute, Duration::ZERO);
     let forged = token(&theirs, "forged", volume, Role::Compute, HOUR);
@@ -419,22 +464,22 @@ async fn a_request_without_a_token_that_counts_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_is_good_for_its_volume_and_its_role_only() {
     let site = Site::start().await;
-    let (ours, other) = (VolumeId::random(), VolumeId::random());
+    let (ours, other) = (site.volume, VolumeId::random());
     let make = |name, volume, role| site.with_token(&token(&site.pki(), name, volume, role, HOUR));
     let compute = make("compute", ours, Role::Compute);
     let reader = make("reader", ours, Role::Reader);
     let stranger = make("stranger", other, Role::Compute);
     assert_eq!(
-        code(reader.admin().create_volume(site.create(ours)).await),
+        code(reader.admin().assign_segment(site.create(ours)).await),
         Some(Code::PermissionDenied)
     );
     assert_eq!(
-        code(stranger.admin().create_volume(site.create(ours)).await),
+        code(stranger.admin().assign_segment(site.create(ours)).await),
         Some(Code::PermissionDenied)
     );
     let created = compute
         .admin()
-        .create_volume(site.create(ours))
+        .assign_segment(site.create(ours))
         .await
         .expect("an answer");
     assert_eq!(created.into_inner().refused, None);
@@ -458,8 +503,22 @@ async fn a_token_is_good_for_its_volume_and_its_role_only() {
         promised.into_inner().outcome,
         Some(v1::promise_reply::Outcome::Refused(refused)) if refused.reason() == v1::Refusal::NotMember
     ));
-    let taken_over = code(stranger.admin().create_volume(site.create(other)).await);
-    assert_eq!(taken_over, Some(Code::PermissionDenied));
+    let taken_over = stranger.admin().assign_segment(site.create(other)).await;
+    assert!(taken_over.expect("an answer").into_inner().refused.is_some());
+    stranger
+        .admin()
+        .delete_segment(site.delete(other))
+        .await
+        .expect("an answer");
+    for (calls, visible, may_drain) in [(&stranger, 0, false), (&reader, 1, false), (&compute, 1, true)] {
+        let status = calls.segment().status(v1::StatusRequest::default()).await;
+        assert_eq!(status.expect("an answer").into_inner().segments.len(), visible);
+        let drained = calls
+            .admin()
+            .set_draining(v1::SetDrainingRequest::default())
+            .await;
+        assert_eq!(drained.is_ok(), may_drain);
+    }
 
     for (what, answer) in site.reads(&reader, ours).await {
         assert_eq!(answer, None, "{what} of a reader");
@@ -475,12 +534,12 @@ async fn a_token_is_good_for_its_volume_and_its_role_only() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_read_and_speak_as_peers_without_a_token_and_write_nothing() {
     let site = Site::start().await;
-    let volume = VolumeId::random();
+    let volume = site.volume;
     let text = token(&site.pki(), "compute", volume, Role::Compute, HOUR);
     let compute = site.with_token(&text);
     compute
         .admin()
-        .create_volume(site.create(volume))
+        .assign_segment(site.create(volume))
         .await
         .expect("a volume");
     let node = site.calls("node", None);
@@ -510,11 +569,11 @@ async fn nodes_read_and_speak_as_peers_without_a_token_and_write_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_is_open_ends_when_its_token_expires() {
     let site = Site::start().await;
-    let volume = VolumeId::random();
+    let volume = site.volume;
     let lasting = site.with_token(&token(&site.pki(), "lasting", volume, Role::Compute, HOUR));
     lasting
         .admin()
-        .create_volume(site.create(volume))
+        .assign_segment(site.create(volume))
         .await
         .expect("a volume");
     lasting
@@ -553,7 +612,7 @@ async fn a_stream_that_is_open_ends_when_its_token_expires() {
 async fn a_renewed_token_and_a_new_key_count_without_a_restart() {
     let site = Site::start().await;
     let pki = site.pki();
-    let volume = VolumeId::random();
+    let volume = site.volume;
     token(&pki, "client", volume, Role::Reader, Duration::ZERO);
     let mut config = ClientConfig {
         nodes: vec![site.node.address().to_string()],

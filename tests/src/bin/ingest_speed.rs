@@ -14,14 +14,12 @@ use anyhow::{Context, Result, anyhow, bail};
 use bytes::BytesMut;
 use clap::Parser;
 use client::{
-    AppendLimits, Appender, ClientConfig, Fenced, NoWalSource, NodeStatus, OwnFiles, ReadyVolume, Source,
-    TakeRequest, Taken, WalBatch, import_base, probe, take_volume,
+    AppendLimits, Appender, ClientConfig, Fenced, NoWalSource, NodeAdmin, OwnFiles, ReadyVolume,
+    SegmentStatus, Source, TakeRequest, Taken, WalBatch, import_base, probe, take_volume,
 };
 use futures::stream;
 use pg_quorum_tests::volume::Volume;
 use pg_quorum_tests::wal_files::{Records, WalFiles};
-use proto::v1;
-use proto::v1::admin_client::AdminClient;
 use quorum::segment::CreateRequest;
 use serde::Serialize;
 use storage_service::derived::DerivedSettings;
@@ -116,17 +114,20 @@ async fn follow_index_memory(metrics: &str, peak: &mut u64) -> Result<Infallible
     }
 }
 
-async fn status(config: &ClientConfig) -> Result<NodeStatus> {
+async fn status(config: &ClientConfig) -> Result<SegmentStatus> {
     let report = probe(config).await?.pop().context("one address, one report")?;
-    Ok(*report.outcome?)
+    report.outcome?.segments.pop().context("the node has no segment")
 }
 
 /// Creates a volume on the one node, with the base's pages as its content at `end`.
 async fn open_volume(config: &ClientConfig, wal: &WalFiles, end: Lsn, base: &Path) -> Result<ReadyVolume> {
-    let node = status(config).await?;
     let address = config.nodes[0].clone();
+    let admin = NodeAdmin::new(&address, &config.transport)?;
+    let volume = VolumeId::random();
+    admin.new_segment(volume, None, 0).await?;
+    let node = status(config).await?;
     let request = CreateRequest {
-        volume: VolumeId::random(),
+        volume,
         system_identifier: wal.facts.system_identifier,
         membership: Membership::first(vec![SegmentMember {
             segment: node.segment,
@@ -137,14 +138,7 @@ async fn open_volume(config: &ClientConfig, wal: &WalFiles, end: Lsn, base: &Pat
         }]),
         segment: node.segment,
     };
-    let mut admin = AdminClient::connect(format!("http://{address}")).await?;
-    let created = admin
-        .create_volume(v1::CreateVolumeRequest::from(request))
-        .await?
-        .into_inner();
-    if let Some(refused) = created.refused {
-        bail!("the node refuses to make a volume: {}", refused.message);
-    }
+    admin.assign_segment(request).await?;
     let request = TakeRequest {
         owner: Owner {
             compute: ComputeId(Uuid::new_v4()),

@@ -90,7 +90,12 @@ fn sql_the_tool_and_metrics_show_the_replicas() {
     assert_eq!(listed[0]["name"], replica.name());
     assert_eq!(listed[0]["state"], "paused");
     let compute = &listed[0]["compute"];
-    let labels = format!("node=\"az1-1\",replica=\"{}\",compute={compute}", replica.name());
+    let status = group.cluster.status().remove(0);
+    let (volume, segment) = status.volume.zip(status.segment).expect("a segment");
+    let labels = format!(
+        "node=\"az1-1\",volume=\"{volume}\",segment=\"{segment}\",replica=\"{}\",compute={compute}",
+        replica.name()
+    );
     wait_for("the node has the replica's metrics", PATIENCE, || {
         let text = scrape(&metrics);
         text.contains(&format!("pg_quorum_replica_priority{{{labels}}} 7"))

@@ -110,11 +110,16 @@ impl Shared {
             .iter()
             .filter_map(|address| NodeClient::new(address, transport).ok())
             .collect();
-        let reports = probe_nodes(&nodes, &transport.timeouts, WaitFor::Most).await;
+        let reports = probe_nodes(
+            &nodes,
+            Some(self.attachment.volume),
+            &transport.timeouts,
+            WaitFor::Most,
+        )
+        .await;
         let members = reports
             .iter()
-            .filter_map(|report| Some((report, report.status()?)))
-            .filter(|(_, status)| status.volume == Some(self.attachment.volume));
+            .flat_map(|report| report.segments().iter().map(move |status| (report, status)));
         let answers: Vec<Answer<'_>> = members
             .map(|(report, status)| Answer {
                 address: &report.address,

@@ -7,39 +7,34 @@ use types::{BLOCK_SIZE, Epoch, VolumeControl, VolumeId};
 use super::StateError;
 use crate::channel::NodeClient;
 use crate::error::within;
-use crate::probe::{WaitFor, probe_nodes};
-use crate::{CallError, ClientConfig, NodeStatus, Timeouts};
+use crate::locate::locate;
+use crate::probe::{self, WaitFor};
+use crate::{CallError, ClientConfig, SegmentStatus, Timeouts};
 
 /// Requests the volume's pg_control from the nodes, the most up-to-date one first. Does not take the volume.
 ///
 /// # Errors
 /// If there is no volume, or no node could answer.
 pub async fn control_file(config: &ClientConfig) -> Result<VolumeControl, StateError> {
-    let nodes = config
-        .nodes
-        .iter()
-        .map(|address| NodeClient::new(address, &config.transport))
-        .collect::<Result<Vec<_>, _>>()?;
-    let reports = probe_nodes(&nodes, &config.transport.timeouts, WaitFor::Most).await;
+    let located = locate(config, None, None, WaitFor::Most).await?;
+    let volume = located.volume;
     let mut failures = Vec::new();
-    let mut candidates: Vec<(&NodeClient, &NodeStatus, VolumeId)> = Vec::new();
-    for (node, report) in nodes.iter().zip(&reports) {
-        match &report.outcome {
-            Err(error) => failures.push(format!("{} {error}", node.address)),
-            Ok(status) => match status.volume {
-                Some(volume) if config.volume.is_none_or(|wanted| wanted == volume) => {
-                    candidates.push((node, status, volume));
-                }
-                Some(volume) => failures.push(format!("{} keeps volume {volume}", node.address)),
-                None => failures.push(format!("{} belongs to no volume", node.address)),
-            },
+    let mut candidates: Vec<(&NodeClient, &SegmentStatus)> = Vec::new();
+    for member in &located.membership.members {
+        let Some((node, report)) = located.place_of(member) else {
+            continue;
+        };
+        match (&report.outcome, report.segment(member.segment)) {
+            (Err(error), _) => failures.push(format!("{} {error}", node.address)),
+            (Ok(_), None) => failures.push(format!(
+                "{} does not keep segment {}",
+                node.address, member.segment
+            )),
+            (Ok(_), Some(status)) => candidates.push((node, status)),
         }
     }
-    if candidates.is_empty() && reports.iter().all(|report| report.outcome.is_ok()) {
-        return Err(StateError::NoVolume);
-    }
-    candidates.sort_by_key(|(_, status, _)| std::cmp::Reverse((status.started, status.indexed_lsn)));
-    for (node, status, volume) in candidates {
+    candidates.sort_by_key(|(_, status)| std::cmp::Reverse((status.started, status.indexed_lsn)));
+    for (node, status) in candidates {
         match ask_again(node, status, volume, &config.transport.timeouts).await {
             Ok(found) => return Ok(found),
             Err(error) => failures.push(format!("{} ({}) {error}", status.node, node.address)),
@@ -52,7 +47,7 @@ pub async fn control_file(config: &ClientConfig) -> Result<VolumeControl, StateE
 /// refuses the older position then.
 async fn ask_again(
     node: &NodeClient,
-    status: &NodeStatus,
+    status: &SegmentStatus,
     volume: VolumeId,
     timeouts: &Timeouts,
 ) -> Result<VolumeControl, CallError> {
@@ -61,16 +56,16 @@ async fn ask_again(
         Err(CallError::Refused(refused)) if refused.reason == Refusal::OutOfRange => {}
         _ => return answer,
     }
-    let reports = probe_nodes(std::slice::from_ref(node), timeouts, WaitFor::Most).await;
-    match reports.first().map(|report| &report.outcome) {
-        Some(Ok(status)) => ask(node, status, volume, timeouts).await,
-        _ => answer,
+    let now = probe::status(node, Some(volume), timeouts).await?;
+    match now.segment(status.segment) {
+        Some(status) => ask(node, status, volume, timeouts).await,
+        None => answer,
     }
 }
 
 async fn ask(
     node: &NodeClient,
-    status: &NodeStatus,
+    status: &SegmentStatus,
     volume: VolumeId,
     timeouts: &Timeouts,
 ) -> Result<VolumeControl, CallError> {

@@ -26,7 +26,7 @@ pub use self::renew::renew_volume;
 pub(crate) use self::starts::start_on_all;
 pub(crate) use self::survey::Roster;
 use self::survey::{SilentSegments, Survey, survey};
-use crate::{Attachment, ClientConfig, ConfigError, Fenced, NodeReport};
+use crate::{Attachment, ClientConfig, ConfigError, Fenced, LocateError};
 
 /// How often to check again while waiting.
 const POLL: Duration = Duration::from_millis(500);
@@ -112,13 +112,12 @@ impl EmptyVolume {
 pub enum TakeError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// All nodes answer and none belongs to a volume: see [`crate::create_volume`].
+    /// The nodes keep no volume at all, or the creation of the wanted one was interrupted: see [`crate::create_volume`].
     #[error("the nodes keep no volume yet")]
-    NoVolume { reports: Vec<NodeReport> },
-    #[error("the nodes keep volume {found}, not {expected}: check the addresses and the volume setting")]
-    OtherVolume { expected: VolumeId, found: VolumeId },
-    #[error("the nodes belong to different volumes: {}", list(.0))]
-    SeveralVolumes(Vec<VolumeId>),
+    NoVolume { unfinished: Option<VolumeId> },
+    /// The nodes keep volumes, but not the configured one, or none is configured.
+    #[error(transparent)]
+    WhichVolume(LocateError),
     #[error(
         "volume {volume} belongs to another cluster: its system identifier is {found}, this directory's is {expected}"
     )]
@@ -145,11 +144,6 @@ pub enum TakeError {
     Contended { by: String },
     #[error("the segments' answers contradict each other: {0}")]
     Contradiction(#[from] ChooseError),
-}
-
-fn list(volumes: &[VolumeId]) -> String {
-    let texts: Vec<String> = volumes.iter().map(ToString::to_string).collect();
-    texts.join(", ")
 }
 
 fn lines(problems: &[String]) -> String {

@@ -1,6 +1,6 @@
 //! Finds the members of the volume, and the addresses at which they answer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorum::QuorumSet;
@@ -10,8 +10,9 @@ use types::{Base, ComputeId, History, HistoryEntry, Lsn, Membership, Owner, Segm
 
 use super::{TakeError, TakeRequest};
 use crate::channel::NodeClient;
-use crate::probe::{WaitFor, probe_nodes};
-use crate::{Attachment, ClientConfig, Fenced, NodeReport, NodeStatus};
+use crate::locate::locate;
+use crate::probe::WaitFor;
+use crate::{Attachment, ClientConfig, Fenced, LocateError, LocatedVolume, NodeReport, SegmentStatus};
 
 /// The members of a volume, and what each of them answered.
 #[derive(Clone, Debug)]
@@ -26,7 +27,7 @@ pub(crate) struct Roster {
 struct Found {
     node: NodeClient,
     /// `None` if there was no answer, or the node did not answer as this segment.
-    status: Option<Box<NodeStatus>>,
+    status: Option<Box<SegmentStatus>>,
     problem: Option<String>,
 }
 
@@ -54,27 +55,22 @@ pub(super) enum Survey {
     TooFew(Vec<String>),
 }
 
-/// Queries the configured addresses, and members that were not found there at their own addresses.
+/// Locates the volume, and checks whether enough of its members can vote.
 pub(super) async fn survey(
     config: &ClientConfig,
     expected_system_identifier: Option<u64>,
     told: Option<&Membership>,
 ) -> Result<Survey, TakeError> {
-    let nodes = config
-        .nodes
-        .iter()
-        .map(|address| NodeClient::new(address, &config.transport))
-        .collect::<Result<Vec<_>, _>>()?;
-    let reports = probe_nodes(&nodes, &config.transport.timeouts, WaitFor::Most).await;
-    let Some((volume, membership)) = which_volume(config, &reports)? else {
-        if reports.iter().all(|report| report.outcome.is_ok()) {
-            return Err(TakeError::NoVolume { reports });
+    let located = match locate(config, expected_system_identifier, told, WaitFor::Most).await {
+        Ok(located) => located,
+        Err(LocateError::TooFewAnswers(problems)) => return Ok(Survey::TooFew(problems)),
+        Err(LocateError::Config(error)) => return Err(error.into()),
+        Err(LocateError::NoVolume) => return Err(TakeError::NoVolume { unfinished: None }),
+        Err(error @ (LocateError::OtherVolume { .. } | LocateError::SeveralVolumes(_))) => {
+            return Err(TakeError::WhichVolume(error));
         }
-        return Ok(Survey::TooFew(reports.iter().map(describe_report).collect()));
     };
-    let higher = told.filter(|told| told.rank() > membership.rank());
-    let membership = higher.cloned().unwrap_or(membership);
-    let roster = complete_roster(config, volume, membership, &nodes, &reports).await?;
+    let (volume, roster) = (located.volume, Roster::of(&located));
     if let Some(expected) = expected_system_identifier
         && let Some(found) = roster.system_identifier()
         && found != expected
@@ -85,123 +81,54 @@ pub(super) async fn survey(
             found,
         });
     }
+    if located.is_unfinished() {
+        return Err(TakeError::NoVolume {
+            unfinished: Some(volume),
+        });
+    }
     if QuorumSet::of(&roster.membership).is_write_quorum(|segment| roster.can_vote(segment)) {
         return Ok(Survey::Voters(Box::new(roster)));
     }
     Ok(Survey::TooFew(roster.describe_all()))
 }
 
-/// Returns the volume that the nodes keep, with the newest membership that any of them knows. `None` if there is no
-/// volume.
-fn which_volume(
-    config: &ClientConfig,
-    reports: &[NodeReport],
-) -> Result<Option<(VolumeId, Membership)>, TakeError> {
-    let statuses = || reports.iter().filter_map(NodeReport::status);
-    let volumes: BTreeSet<VolumeId> = statuses().filter_map(|status| status.volume).collect();
-    // The creation of a volume was interrupted. It cannot have any content, and is created again.
-    let is_half_made = reports.iter().all(|report| report.outcome.is_ok())
-        && statuses().all(|status| status.base.is_none())
-        && statuses().any(|status| status.volume.is_none());
-    if is_half_made {
-        return Ok(None);
-    }
-    let volume = match (config.volume, volumes.len()) {
-        (_, 0) => return Ok(None),
-        (Some(wanted), _) if volumes.contains(&wanted) => wanted,
-        (Some(expected), _) => {
-            let found = *volumes.first().unwrap_or(&expected);
-            return Err(TakeError::OtherVolume { expected, found });
-        }
-        (None, 1) => *volumes.first().expect("one volume"),
-        (None, _) => return Err(TakeError::SeveralVolumes(volumes.into_iter().collect())),
-    };
-    let membership = statuses()
-        .filter(|status| status.volume == Some(volume))
-        .filter_map(|status| status.membership.clone())
-        .filter(|membership| !membership.members.is_empty())
-        .max_by_key(|membership| (membership.rank(), membership.address_revision));
-    Ok(membership.map(|membership| (volume, membership)))
-}
-
-async fn complete_roster(
-    config: &ClientConfig,
-    volume: VolumeId,
-    membership: Membership,
-    nodes: &[NodeClient],
-    reports: &[NodeReport],
-) -> Result<Roster, TakeError> {
-    let mut found = BTreeMap::new();
-    let mut elsewhere = Vec::new();
-    for member in &membership.members {
-        let answered = nodes.iter().zip(reports).find(|(_, report)| {
-            report
-                .status()
-                .is_some_and(|status| status.segment == member.segment)
-        });
-        if let Some((node, report)) = answered {
-            found.insert(
-                member.segment,
-                Found::of(node.clone(), report, volume, member.segment),
-            );
-        } else {
-            elsewhere.push((
-                member.segment,
-                NodeClient::new(&member.address, &config.transport)?,
-            ));
-        }
-    }
-    // Addresses that were queried a moment ago are not queried again.
-    let (asked, unknown): (Vec<_>, Vec<_>) = elsewhere
-        .into_iter()
-        .partition(|(_, node)| reports.iter().any(|report| report.address == node.address));
-    for (segment, node) in asked {
-        if let Some(report) = reports.iter().find(|report| report.address == node.address) {
-            found.insert(segment, Found::of(node, report, volume, segment));
-        }
-    }
-    let addresses: Vec<NodeClient> = unknown.iter().map(|(_, node)| node.clone()).collect();
-    let reports = probe_nodes(&addresses, &config.transport.timeouts, WaitFor::Most).await;
-    for ((segment, node), report) in unknown.into_iter().zip(&reports) {
-        found.insert(segment, Found::of(node, report, volume, segment));
-    }
-    Ok(Roster {
-        volume,
-        membership,
-        found,
-    })
-}
-
 impl Found {
-    fn of(node: NodeClient, report: &NodeReport, volume: VolumeId, segment: SegmentId) -> Found {
-        let (status, problem) = match &report.outcome {
-            Err(error) => (None, Some(error.to_string())),
-            Ok(status) if status.segment != segment => (
-                None,
-                Some(format!(
-                    "does not vote: it keeps segment {} instead of {segment} (a new or emptied directory)",
-                    status.segment
-                )),
-            ),
-            Ok(status) if status.volume != Some(volume) => (
-                None,
-                Some("does not vote: it has not been made a member of the volume".to_owned()),
-            ),
-            Ok(status) if status.state == SegmentState::Damaged => (
-                Some(status.clone()),
-                Some(format!("does not vote: damaged: {}", status.message)),
-            ),
-            Ok(status) => (Some(status.clone()), None),
+    fn of(node: NodeClient, report: &NodeReport, segment: SegmentId) -> Found {
+        let status = report.segment(segment);
+        let problem = match (&report.outcome, status) {
+            (Err(error), _) => Some(error.to_string()),
+            (Ok(_), None) => Some(format!(
+                "does not vote: it does not keep segment {segment} (a new or emptied directory)"
+            )),
+            (Ok(_), Some(status)) if status.state == SegmentState::Unassigned => {
+                Some("does not vote: it has not been made a member of the volume".to_owned())
+            }
+            (Ok(_), Some(status)) if status.state == SegmentState::Damaged => {
+                Some(format!("does not vote: damaged: {}", status.message))
+            }
+            (Ok(_), Some(_)) => None,
         };
         Found {
             node,
-            status,
+            status: status.cloned().map(Box::new),
             problem,
         }
     }
 }
 
 impl Roster {
+    fn of(located: &LocatedVolume) -> Roster {
+        let found = located.membership.members.iter().filter_map(|member| {
+            let (node, report) = located.place_of(member)?;
+            Some((member.segment, Found::of(node.clone(), report, member.segment)))
+        });
+        Roster {
+            volume: located.volume,
+            membership: located.membership.clone(),
+            found: found.collect(),
+        }
+    }
+
     pub fn node(&self, segment: SegmentId) -> Option<&NodeClient> {
         self.found.get(&segment).map(|found| &found.node)
     }
@@ -216,12 +143,12 @@ impl Roster {
             .is_some_and(|found| found.problem.is_none())
     }
 
-    fn voter(&self, segment: SegmentId) -> Option<&NodeStatus> {
+    fn voter(&self, segment: SegmentId) -> Option<&SegmentStatus> {
         let found = self.found.get(&segment).filter(|found| found.problem.is_none())?;
         found.status.as_deref()
     }
 
-    fn voters(&self) -> impl Iterator<Item = &NodeStatus> {
+    fn voters(&self) -> impl Iterator<Item = &SegmentStatus> {
         self.found
             .values()
             .filter(|found| found.problem.is_none())
@@ -231,7 +158,7 @@ impl Roster {
     /// Returns `None` as long as no Start can have reached a write quorum. The volume is then empty, whatever single
     /// segments have. The rule is that of [`quorum::writer::Takeover::promise_verdict`].
     pub fn content(&self) -> Option<Content> {
-        let has_log = |status: &&NodeStatus| !status.history.is_empty();
+        let has_log = |status: &&SegmentStatus| !status.history.is_empty();
         let base = self
             .voters()
             .filter(has_log)
@@ -257,8 +184,7 @@ impl Roster {
     }
 
     fn system_identifier(&self) -> Option<u64> {
-        self.voters()
-            .find_map(|status| status.facts.map(|facts| facts.system_identifier))
+        self.voters().find_map(|status| status.system_identifier)
     }
 
     /// Returns the epoch number that the next attempt must exceed.
@@ -365,15 +291,8 @@ impl Roster {
     }
 }
 
-fn lease_of_other(status: &NodeStatus, compute: ComputeId) -> Option<(Owner, Duration)> {
+fn lease_of_other(status: &SegmentStatus, compute: ComputeId) -> Option<(Owner, Duration)> {
     let owner = status.owner.clone()?;
     let is_other = owner.compute != compute && !status.lease_remaining.is_zero();
     is_other.then_some((owner, status.lease_remaining))
-}
-
-fn describe_report(report: &NodeReport) -> String {
-    match &report.outcome {
-        Ok(status) => format!("{} ({}) belongs to no volume yet", status.node, report.address),
-        Err(error) => format!("{} {error}", report.address),
-    }
 }

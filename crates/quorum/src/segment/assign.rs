@@ -5,6 +5,9 @@ use types::{Base, ClusterFacts, History, Lsn, Membership, SegmentId, VolumeId};
 use super::{Assignment, Command, CompleteBase, SegmentMachine, SegmentMeta, Step};
 use crate::{Monotonic, Refusal, Refused, RequestContext};
 
+/// The system identifier of a volume that is created before its cluster is known.
+pub const ANY_CLUSTER: u64 = 0;
+
 /// A request to make a segment a member of a volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateRequest {
@@ -115,7 +118,7 @@ impl SegmentMachine {
             .assignment
             .as_ref()
             .map(|volume| volume.system_identifier);
-        if expected != Some(facts.system_identifier) {
+        if expected != Some(facts.system_identifier) && expected != Some(ANY_CLUSTER) {
             return Err(self.refuse(
                 Refusal::NotMember,
                 now,

@@ -36,7 +36,7 @@ mod tests;
 use types::{Epoch, Lsn};
 
 pub use append::{AppendAck, AppendHeader};
-pub use assign::CreateRequest;
+pub use assign::{ANY_CLUSTER, CreateRequest};
 pub use join::LogOffer;
 pub use lease::Lease;
 pub use meta::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
@@ -78,7 +78,7 @@ pub type Step = Result<Vec<Command>, Box<Refused>>;
 /// The state of a segment, for users and for `Status`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SegmentState {
-    /// Not a member of any volume yet.
+    /// New, and without a membership.
     Unassigned,
     /// Member of a volume, without a complete base.
     Importing,

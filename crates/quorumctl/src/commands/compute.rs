@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
-use client::{StateError, control_file};
+use client::{LocateError, StateError, control_file};
 use pgdata::{AuthMethod, NewDirectory, create_directory};
 use serde::Serialize;
 
@@ -89,7 +89,7 @@ pub async fn new_directory(invocation: &Invocation<'_>, flags: &DirectoryFlags) 
     let pgdata = std::path::absolute(&flags.pgdata).context("-D")?;
     let owner = owner(flags.owner.as_deref(), &pgdata)?;
     let volume = match control_file(&config).await {
-        Err(StateError::NoVolume) => bail!(
+        Err(StateError::NotFound(LocateError::NoVolume)) => bail!(
             "the nodes do not have a volume yet. Create a cluster with initdb instead, and start it with shared_preload_libraries = 'pg_quorum' and pg_quorum.nodes in its settings: this creates the volume"
         ),
         other => other?,

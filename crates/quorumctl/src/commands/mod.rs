@@ -7,4 +7,5 @@ pub mod node;
 pub mod pki;
 pub mod replica;
 pub mod volume;
+mod volumes;
 pub mod wal;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use clap::Subcommand;
-use client::{NodeReport, NodeStatus, probe};
+use client::{NodeReport, NodeStatus, SegmentStatus, probe};
 use quorum::segment::SegmentState;
 use serde::Serialize;
 
@@ -13,7 +13,7 @@ use crate::output::{bytes, print_json, print_text, table};
 
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
-    /// Show each node's state: its segment, how much of the log it has, and what it has done
+    /// Show the segments of each node: their state, how much of the log they have, and what they have done
     #[command(
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 node status\n\n\
                             The exit status is 1 if a node does not answer or has a problem."
@@ -29,7 +29,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &NodeCommand) -> Result<b
 
 async fn status(invocation: &Invocation<'_>) -> Result<bool> {
     let reports = probe(&invocation.config()?).await?;
-    let rows: Vec<NodeRow> = reports.iter().map(NodeRow::of).collect();
+    let rows: Vec<NodeRow> = reports.iter().flat_map(NodeRow::all_of).collect();
     if invocation.json {
         print_json(&rows)?;
     } else {
@@ -38,7 +38,7 @@ async fn status(invocation: &Invocation<'_>) -> Result<bool> {
     Ok(rows.iter().all(|row| row.is_well))
 }
 
-/// One node. LSNs are numbers, as in the protocol.
+/// One segment, or a node that reports none. LSNs are numbers, as in the protocol.
 #[derive(Serialize, Debug, Default)]
 struct NodeRow {
     address: String,
@@ -46,16 +46,27 @@ struct NodeRow {
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     #[serde(flatten)]
+    node: Option<NodeFacts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<&'static str>,
+    #[serde(flatten)]
     status: Option<StatusRow>,
 }
 
 #[derive(Serialize, Debug)]
-struct StatusRow {
+struct NodeFacts {
     node: String,
     az: String,
+    free_bytes: u64,
+    is_draining: bool,
+}
+
+#[derive(Serialize, Debug)]
+struct StatusRow {
     segment: String,
     volume: Option<String>,
-    state: String,
+    volume_name: Option<String>,
+    is_closed: bool,
     message: String,
     promised_epoch: u64,
     started_epoch: u64,
@@ -79,32 +90,49 @@ struct StatusRow {
 }
 
 impl NodeRow {
-    fn of(report: &NodeReport) -> NodeRow {
+    fn all_of(report: &NodeReport) -> Vec<NodeRow> {
+        let address = &report.address;
         match &report.outcome {
-            Err(error) => NodeRow {
-                address: report.address.clone(),
+            Err(error) => vec![NodeRow {
+                address: address.clone(),
                 error: Some(error.to_string()),
                 ..NodeRow::default()
-            },
-            Ok(status) => NodeRow {
-                address: report.address.clone(),
-                is_well: !matches!(status.state, SegmentState::Damaged | SegmentState::ReadOnly)
-                    && status.message.is_empty(),
-                error: None,
-                status: Some(StatusRow::of(status)),
-            },
+            }],
+            Ok(node) if node.segments.is_empty() => vec![NodeRow::of(address, node, None)],
+            Ok(node) => node
+                .segments
+                .iter()
+                .map(|status| NodeRow::of(address, node, Some(status)))
+                .collect(),
+        }
+    }
+
+    fn of(address: &str, node: &NodeStatus, status: Option<&SegmentStatus>) -> NodeRow {
+        let state = status.map_or(SegmentState::Unassigned, |status| status.state);
+        NodeRow {
+            address: address.to_owned(),
+            is_well: !matches!(state, SegmentState::Damaged | SegmentState::ReadOnly)
+                && status.is_none_or(|status| status.message.is_empty()),
+            error: None,
+            node: Some(NodeFacts {
+                node: node.node.to_string(),
+                az: node.az.to_string(),
+                free_bytes: node.free_bytes,
+                is_draining: node.is_draining,
+            }),
+            state: Some(state_name(state)),
+            status: status.map(StatusRow::of),
         }
     }
 }
 
 impl StatusRow {
-    fn of(status: &NodeStatus) -> StatusRow {
+    fn of(status: &SegmentStatus) -> StatusRow {
         StatusRow {
-            node: status.node.to_string(),
-            az: status.az.to_string(),
             segment: status.segment.to_string(),
             volume: status.volume.map(|volume| volume.to_string()),
-            state: state_name(status.state).to_owned(),
+            volume_name: status.volume_name.as_ref().map(ToString::to_string),
+            is_closed: status.is_closed,
             message: status.message.clone(),
             promised_epoch: status.promised.number,
             started_epoch: status.started.number,
@@ -140,60 +168,83 @@ pub fn state_name(state: SegmentState) -> &'static str {
     }
 }
 
+/// Returns the cells of a segment from its state on.
+fn segment_cells(status: &SegmentStatus, reports: &[NodeReport]) -> Vec<String> {
+    let segments = reports.iter().flat_map(NodeReport::segments);
+    let furthest = segments
+        .filter(|other| other.volume == status.volume)
+        .map(|other| other.scl)
+        .max();
+    let name = status.volume_name.as_ref().map(ToString::to_string);
+    let state = if status.is_closed {
+        "closed"
+    } else {
+        state_name(status.state)
+    };
+    vec![
+        state.to_owned(),
+        status.started.to_string(),
+        status.scl.to_string(),
+        status.vdl.to_string(),
+        bytes(furthest.unwrap_or_default().bytes_since(status.scl)),
+        bytes(status.counters.log_bytes),
+        bytes(status.counters.page_store_bytes),
+        status.counters.pages_served.to_string(),
+        name.or(status.volume.map(|volume| volume.to_string()))
+            .unwrap_or_default(),
+    ]
+}
+
 fn text(reports: &[NodeReport]) -> String {
-    let furthest = reports
-        .iter()
-        .filter_map(NodeReport::status)
-        .map(|status| status.scl)
-        .max()
-        .unwrap_or_default();
-    let rows: Vec<Vec<String>> = reports
-        .iter()
-        .map(|report| match &report.outcome {
-            Err(_) => vec!["?".into(), "?".into(), report.address.clone(), "no answer".into()],
-            Ok(status) => vec![
-                status.node.to_string(),
-                status.az.to_string(),
-                report.address.clone(),
-                state_name(status.state).to_owned(),
-                status.started.to_string(),
-                status.scl.to_string(),
-                status.vdl.to_string(),
-                bytes(furthest.bytes_since(status.scl)),
-                bytes(status.counters.log_bytes),
-                bytes(status.counters.page_store_bytes),
-                status.counters.pages_served.to_string(),
-            ],
-        })
-        .collect();
-    let header = [
-        "NODE", "AZ", "ADDRESS", "STATE", "EPOCH", "SCL", "VDL", "BEHIND", "LOG", "PAGES", "SERVED",
-    ];
-    let mut text = table(&header, &rows);
-    for report in reports {
-        match &report.outcome {
-            Err(error) => text.push_str(&format!("{} {error}\n", report.address)),
-            Ok(status) if !status.message.is_empty() => {
-                text.push_str(&format!(
-                    "{} ({}): {}\n",
-                    status.node, report.address, status.message
+    let (mut rows, mut notes) = (Vec::new(), String::new());
+    for NodeReport { address, outcome } in reports {
+        let node = match outcome {
+            Ok(node) => node,
+            Err(error) => {
+                rows.push(vec!["?".into(), "?".into(), address.clone(), "no answer".into()]);
+                notes.push_str(&format!("{address} {error}\n"));
+                continue;
+            }
+        };
+        let row = |cells| {
+            [
+                vec![node.node.to_string(), node.az.to_string(), address.clone()],
+                cells,
+            ]
+            .concat()
+        };
+        if node.segments.is_empty() {
+            rows.push(row(vec![state_name(SegmentState::Unassigned).to_owned()]));
+        }
+        if node.is_draining {
+            notes.push_str(&format!("{} ({address}) is draining\n", node.node));
+        }
+        for status in &node.segments {
+            rows.push(row(segment_cells(status, reports)));
+            if !status.message.is_empty() {
+                notes.push_str(&format!(
+                    "{} ({address}), segment {}: {}\n",
+                    node.node, status.segment, status.message
                 ));
             }
-            Ok(_) => {}
         }
     }
+    let header = [
+        "NODE", "AZ", "ADDRESS", "STATE", "EPOCH", "SCL", "VDL", "BEHIND", "LOG", "PAGES", "SERVED", "VOLUME",
+    ];
+    let mut text = table(&header, &rows) + &notes;
     for (member, count) in left_behind(reports) {
         text.push_str(&format!(
-            "{member} is left behind: {count} nodes no longer keep the log that it lacks\n"
+            "{member} is left behind: {count} segments no longer keep the log that it lacks\n"
         ));
     }
     text
 }
 
-/// Returns the members that are left behind, each with the number of nodes that can no longer complete it.
+/// Returns the members that are left behind, each with the number of segments that can no longer complete it.
 fn left_behind(reports: &[NodeReport]) -> BTreeMap<&str, usize> {
     let mut members = BTreeMap::new();
-    for status in reports.iter().filter_map(NodeReport::status) {
+    for status in reports.iter().flat_map(NodeReport::segments) {
         for member in &status.left_behind {
             *members.entry(member.0.as_str()).or_default() += 1;
         }

@@ -1,22 +1,36 @@
-//! `quorumctl volume`: the volume that the nodes keep.
-
-use std::collections::BTreeSet;
+//! `quorumctl volume`: the volumes that the nodes keep.
 
 use anyhow::{Result, bail};
 use clap::Subcommand;
-use client::{NodeReport, NodeStatus, probe};
+use client::{LocateError, LocatedVolume, SegmentStatus, locate_volume};
 use quorum::QuorumSet;
 use quorum::segment::SegmentState;
 use serde::Serialize;
-use types::{Lsn, Membership, VolumeId};
+use types::Lsn;
 
 use super::export::{self, Export};
 use super::node::state_name;
+use super::volumes::{self, Create, Delete};
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text, table};
 
 #[derive(Subcommand, Debug)]
 pub enum VolumeCommand {
+    /// List the volumes that the nodes keep
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES volume list\n\nThe exit status is 1 if a node does not answer."
+    )]
+    List,
+    /// Create an empty volume, and print its UUID
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES volume create --name shop\n\nThe first server that starts with pg_quorum.volume set to the UUID imports its cluster. The UUID is that of --volume or\nof the token, or else a random one."
+    )]
+    Create(Create),
+    /// Delete a volume and all of its data
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume delete\n\nThe volume's writer must be stopped. The exit status is 1 if a member could not be deleted: repeat the command when\nits node is back."
+    )]
+    Delete(Delete),
     /// Show the volume's identity, members, epoch and owner, and whether it can be written to
     #[command(
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 volume show\n\nThe exit status is 1 if the segments that can take part are not a write quorum."
@@ -31,6 +45,9 @@ pub enum VolumeCommand {
 
 pub async fn run(invocation: &Invocation<'_>, command: &VolumeCommand) -> Result<bool> {
     match command {
+        VolumeCommand::List => volumes::list(invocation).await,
+        VolumeCommand::Create(create) => volumes::create(invocation, create).await,
+        VolumeCommand::Delete(delete) => volumes::delete(invocation, delete).await,
         VolumeCommand::Show => show(invocation).await,
         VolumeCommand::Export(export) => export::run(invocation, export).await,
     }
@@ -38,9 +55,16 @@ pub async fn run(invocation: &Invocation<'_>, command: &VolumeCommand) -> Result
 
 async fn show(invocation: &Invocation<'_>) -> Result<bool> {
     let config = invocation.config()?;
-    let reports = probe(&config).await?;
-    let volume = which(config.volume, &reports)?;
-    let row = VolumeRow::of(volume, &reports);
+    let row = match locate_volume(&config).await {
+        Err(LocateError::NoVolume) => bail!(
+            "the nodes do not have a volume. The first start of a PostgreSQL server with shared_preload_libraries = 'pg_quorum' creates one"
+        ),
+        Err(LocateError::TooFewAnswers(problems)) => bail!(
+            "no storage node responds with the volume; check that the nodes are running, that their addresses are correct, and that either both they and this client use TLS or neither does:\n  {}",
+            problems.join("\n  ")
+        ),
+        located => VolumeRow::of(&located?),
+    };
     if invocation.json {
         print_json(&row)?;
     } else {
@@ -49,50 +73,10 @@ async fn show(invocation: &Invocation<'_>) -> Result<bool> {
     Ok(row.is_writable)
 }
 
-fn which(wanted: Option<VolumeId>, reports: &[NodeReport]) -> Result<VolumeId> {
-    let volumes: BTreeSet<VolumeId> = reports
-        .iter()
-        .filter_map(|report| report.status()?.volume)
-        .collect();
-    let problems = || {
-        let problem = |report: &NodeReport| match &report.outcome {
-            Ok(status) => format!("\n  {} ({}) belongs to no volume", status.node, report.address),
-            Err(error) => format!("\n  {} {error}", report.address),
-        };
-        reports.iter().map(problem).collect::<String>()
-    };
-    if reports.iter().all(|report| report.outcome.is_err()) {
-        bail!(
-            "no storage node responds; check that the nodes are running, that their addresses are correct, and that either both they and this client use TLS or neither does:{}",
-            problems()
-        );
-    }
-    match (wanted, volumes.len()) {
-        (_, 0) => bail!(
-            "the nodes do not have a volume. The first start of a PostgreSQL server with shared_preload_libraries = 'pg_quorum' creates one:{}",
-            problems()
-        ),
-        (Some(wanted), _) if volumes.contains(&wanted) => Ok(wanted),
-        (Some(wanted), _) => bail!(
-            "none of the nodes keeps volume {wanted}; they keep {}",
-            list(&volumes)
-        ),
-        (None, 1) => Ok(*volumes.first().expect("one volume")),
-        (None, _) => bail!(
-            "the nodes keep several volumes; choose one with --volume: {}",
-            list(&volumes)
-        ),
-    }
-}
-
-fn list(volumes: &BTreeSet<VolumeId>) -> String {
-    let texts: Vec<String> = volumes.iter().map(ToString::to_string).collect();
-    texts.join(", ")
-}
-
 #[derive(Serialize, Debug)]
 struct VolumeRow {
     volume: String,
+    name: Option<String>,
     system_identifier: Option<u64>,
     pg_major: Option<u32>,
     timeline: Option<u32>,
@@ -123,20 +107,11 @@ struct SegmentRow {
 }
 
 impl VolumeRow {
-    fn of(volume: VolumeId, reports: &[NodeReport]) -> VolumeRow {
-        let members: Vec<&NodeStatus> = reports
-            .iter()
-            .filter_map(NodeReport::status)
-            .filter(|status| status.volume == Some(volume))
-            .collect();
-        let membership = members
-            .iter()
-            .filter_map(|status| status.membership.clone())
-            .max_by_key(|membership| (membership.rank(), membership.address_revision))
-            .unwrap_or(Membership {
-                version: 0,
-                ..Membership::first(Vec::new())
-            });
+    fn of(located: &LocatedVolume) -> VolumeRow {
+        let LocatedVolume {
+            volume, membership, ..
+        } = located;
+        let members: Vec<&SegmentStatus> = located.members().map(|(_, status)| status).collect();
         let segments: Vec<SegmentRow> = membership
             .members
             .iter()
@@ -157,11 +132,10 @@ impl VolumeRow {
                 }
             })
             .collect();
-        let is_writable = !membership.members.is_empty()
-            && QuorumSet::of(&membership).is_write_quorum(|segment| {
-                let name = segment.to_string();
-                segments.iter().any(|row| row.can_vote && row.segment == name)
-            });
+        let is_writable = QuorumSet::of(membership).is_write_quorum(|segment| {
+            let name = segment.to_string();
+            segments.iter().any(|row| row.can_vote && row.segment == name)
+        });
         let owner = members
             .iter()
             .filter(|status| status.owner.is_some())
@@ -171,11 +145,12 @@ impl VolumeRow {
             free.any(|status| status.segment == segment)
         };
         let is_held = owner.is_some_and(|status| !status.lease_remaining.is_zero())
-            && !QuorumSet::of(&membership).is_write_quorum(is_free);
+            && !QuorumSet::of(membership).is_write_quorum(is_free);
         let facts = members.iter().find_map(|status| status.facts);
         let latest = members.iter().max_by_key(|status| status.started);
         VolumeRow {
             volume: volume.to_string(),
+            name: located.name().map(ToString::to_string),
             system_identifier: facts.map(|facts| facts.system_identifier),
             pg_major: facts.map(|facts| facts.pg_major),
             timeline: facts.map(|facts| facts.timeline),
@@ -200,6 +175,7 @@ impl VolumeRow {
         };
         let facts = [
             ("volume", self.volume.clone()),
+            ("name", self.name.clone().unwrap_or_else(|| "none".to_owned())),
             ("cluster", known(self.system_identifier.map(|id| id.to_string()))),
             ("PostgreSQL", known(self.pg_major.map(|major| major.to_string()))),
             (

@@ -5,15 +5,18 @@ mod machine_disk;
 mod slow_disk;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorum::segment::SegmentMeta;
 use storage_service::disk::Disk;
 use storage_service::log::{
     AppendBatch, Appended, HotLog, LogObserver, LogRecords, LogSettings, OpenLog, Recovered, StoredRecord,
 };
+use storage_service::segment::{META_FILE_NAME, Segment, SegmentSettings};
 use types::{Epoch, History, HistoryEntry, Lsn, SegmentId};
 use uuid::Uuid;
 use wal::{RawRecord, WalLayout};
@@ -152,4 +155,13 @@ pub fn history(entries: &[(u64, Lsn)]) -> History {
         start_lsn,
     };
     History::new(entries.iter().map(entry).collect()).unwrap()
+}
+
+/// Opens the segment in a directory. Creates it first if there is none.
+pub fn open_segment(disk: Arc<dyn Disk>, dir: &Path, settings: SegmentSettings) -> Arc<Segment> {
+    if disk.read(&dir.join(META_FILE_NAME)).unwrap().is_none() {
+        let meta = SegmentMeta::formatted(settings.node.clone(), SegmentId::random());
+        Segment::format(&*disk, dir, &meta).unwrap();
+    }
+    Segment::open(disk, dir, settings, Duration::ZERO).unwrap()
 }

@@ -10,7 +10,8 @@ use client::{
     TakeRequest, Taken, Timeouts, WalBatch, WalSource, WalSourceError, create_volume, import_base,
     renew_volume, take_volume,
 };
-use storage_service::node::{Node, NodeConfig};
+use storage_service::node::{Condition, Node, NodeConfig};
+use storage_service::segment::Segment;
 use types::{Base, ComputeId, ContentItem, Lsn, Owner};
 use uuid::Uuid;
 use wal::RawRecord;
@@ -75,7 +76,7 @@ impl Six {
 
     /// Waits until the node has log up to `end`.
     pub async fn wait_for_log(&self, index: usize, end: Lsn) {
-        let mut view = self.node(index).segment().subscribe();
+        let mut view = self.segment(index).subscribe();
         let has_log = tokio::time::timeout(Duration::from_secs(15), view.wait_for(|view| view.scl >= end));
         has_log.await.expect("the node gets the log").unwrap();
     }
@@ -108,6 +109,16 @@ impl Six {
         self.nodes[index].as_ref().expect("it runs")
     }
 
+    /// Returns the only segment of a node, which must be open.
+    pub fn segment(&self, index: usize) -> Arc<Segment> {
+        let listed = self.node(index).segments().list();
+        assert_eq!(listed.len(), 1);
+        let Condition::Open(open) = &listed[0].condition else {
+            panic!("the segment is not open")
+        };
+        Arc::clone(&open.segment)
+    }
+
     pub fn config(&self) -> ClientConfig {
         let mut config = ClientConfig::parse(&self.addresses.join(",")).unwrap();
         config.transport.timeouts = Timeouts {
@@ -122,7 +133,7 @@ impl Six {
     /// Creates a volume, imports a base, and starts a writer.
     pub async fn import(&self) -> Writer {
         let config = self.config();
-        create_volume(&config, FACTS.system_identifier, &silently)
+        create_volume(&config, FACTS.system_identifier, None, &silently)
             .await
             .unwrap();
         let taken = take_volume(&config, request(1), &silently).await.unwrap();

@@ -1,0 +1,139 @@
+//! Requests that create and remove the segments of one node.
+
+use std::time::Duration;
+
+use proto::convert::{uuid_from_wire, uuid_to_wire};
+use proto::v1;
+use quorum::RequestContext;
+use quorum::segment::CreateRequest;
+use types::{SegmentId, VolumeId, VolumeName};
+
+use crate::channel::NodeClient;
+use crate::error::within;
+use crate::{CallError, ConfigError, Timeouts, Transport};
+
+/// A connection to a node's `Admin` service.
+#[derive(Clone, Debug)]
+pub struct NodeAdmin {
+    node: NodeClient,
+    timeouts: Timeouts,
+}
+
+impl NodeAdmin {
+    /// Must be called inside a tokio runtime. The first request connects.
+    ///
+    /// # Errors
+    /// The address or the transport is invalid.
+    pub fn new(address: &str, transport: &Transport) -> Result<NodeAdmin, ConfigError> {
+        Ok(NodeAdmin {
+            node: NodeClient::new(address, transport)?,
+            timeouts: transport.timeouts,
+        })
+    }
+
+    /// Creates an empty segment that will grow to `needed_bytes`. Every call creates another one.
+    ///
+    /// # Errors
+    /// The call fails, or the node refuses with `NoSpace` because it is draining or has too little room.
+    pub async fn new_segment(
+        &self,
+        volume: VolumeId,
+        name: Option<&VolumeName>,
+        needed_bytes: u64,
+    ) -> Result<SegmentId, CallError> {
+        let request = v1::NewSegmentRequest {
+            volume: uuid_to_wire(volume.0),
+            needed_bytes,
+            volume_name: name.map(ToString::to_string),
+        };
+        let reply = within(self.patience(), self.node.admin().new_segment(request)).await?;
+        accepted(reply.refused)?;
+        Ok(SegmentId(uuid_from_wire(&reply.segment, "the segment")?))
+    }
+
+    /// Gives a new segment its volume's membership. The call may be repeated.
+    ///
+    /// # Errors
+    /// The call fails, or the segment is gone or has another membership.
+    pub async fn assign_segment(&self, request: CreateRequest) -> Result<(), CallError> {
+        let request = v1::AssignSegmentRequest::from(request);
+        accepted(
+            within(self.patience(), self.node.admin().assign_segment(request))
+                .await?
+                .refused,
+        )
+    }
+
+    /// Retires a segment that the context's membership does not name. The call may be repeated.
+    ///
+    /// # Errors
+    /// The call fails, or the segment knows a higher epoch or membership.
+    pub async fn retire_segment(&self, context: RequestContext) -> Result<(), CallError> {
+        let request = v1::RetireSegmentRequest {
+            context: Some(context.into()),
+        };
+        accepted(
+            within(self.patience(), self.node.admin().retire_segment(request))
+                .await?
+                .refused,
+        )
+    }
+
+    /// Deletes a segment and its files. The call may be repeated.
+    ///
+    /// # Errors
+    /// The call fails, or the lease of the segment's owner has not ended.
+    pub async fn delete_segment(&self, volume: VolumeId, segment: SegmentId) -> Result<(), CallError> {
+        self.delete(volume, segment, false).await
+    }
+
+    /// Deletes a segment unless it has a base.
+    pub(crate) async fn delete_empty_segment(
+        &self,
+        volume: VolumeId,
+        segment: SegmentId,
+    ) -> Result<(), CallError> {
+        self.delete(volume, segment, true).await
+    }
+
+    /// Sets whether the node refuses new segments.
+    ///
+    /// # Errors
+    /// The call fails, or is not permitted.
+    pub async fn set_draining(&self, is_draining: bool) -> Result<(), CallError> {
+        let request = v1::SetDrainingRequest { is_draining };
+        accepted(
+            within(self.patience(), self.node.admin().set_draining(request))
+                .await?
+                .refused,
+        )
+    }
+
+    async fn delete(
+        &self,
+        volume: VolumeId,
+        segment: SegmentId,
+        only_if_empty: bool,
+    ) -> Result<(), CallError> {
+        let request = v1::DeleteSegmentRequest {
+            volume: uuid_to_wire(volume.0),
+            segment: uuid_to_wire(segment.0),
+            only_if_empty,
+        };
+        // The node answers when it has removed the files.
+        let patience = self.patience() + self.timeouts.stall;
+        accepted(
+            within(patience, self.node.admin().delete_segment(request))
+                .await?
+                .refused,
+        )
+    }
+
+    fn patience(&self) -> Duration {
+        self.timeouts.connect + self.timeouts.request
+    }
+}
+
+fn accepted(refused: Option<v1::Refused>) -> Result<(), CallError> {
+    refused.map_or(Ok(()), |refused| Err(CallError::refusal(refused)))
+}

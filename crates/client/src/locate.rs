@@ -1,0 +1,307 @@
+//! Finds a volume, its highest membership, and the nodes at which its members answer.
+//!
+//! The configured nodes are only where the search begins: some are spares, and some may have been replaced. The search
+//! continues at the addresses of the highest membership that any segment reports, until no higher one appears.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quorum::segment::SegmentState;
+use quorum::{QuorumSet, write_quorum};
+use types::{Membership, SegmentId, SegmentMember, VolumeId, VolumeName};
+
+use crate::channel::NodeClient;
+use crate::create::MEMBERS;
+use crate::probe::{GRACE, WaitFor, probe_nodes, status};
+use crate::{CallError, ClientConfig, ConfigError, NodeReport, SegmentStatus, VolumeList};
+
+/// How many addresses to query besides the configured ones.
+const MAX_FOLLOWED: usize = 256;
+
+/// Why a volume was not found.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum LocateError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("the nodes keep no volume")]
+    NoVolume,
+    #[error("the nodes keep another volume, but not {expected}; they list {found}")]
+    OtherVolume { expected: VolumeId, found: VolumeList },
+    #[error(
+        "the nodes keep several volumes: {0}; choose one with the setting pg_quorum.volume, or with --volume for quorumctl"
+    )]
+    SeveralVolumes(VolumeList),
+    /// What each node reported.
+    #[error("too few storage nodes answered to find the volume:\n{}", .0.join("\n"))]
+    TooFewAnswers(Vec<String>),
+}
+
+/// A volume, and what the nodes have reported about it.
+#[derive(Clone, Debug)]
+pub struct LocatedVolume {
+    pub volume: VolumeId,
+    /// The highest membership that a segment has reported.
+    pub membership: Membership,
+    /// The configured addresses come first. Every member has answered at one of these addresses, or its own is among them.
+    pub reports: Vec<NodeReport>,
+    /// In the order of `reports`.
+    nodes: Vec<NodeClient>,
+}
+
+impl LocatedVolume {
+    /// Returns a segment's status, if it has answered.
+    pub fn status(&self, segment: SegmentId) -> Option<&SegmentStatus> {
+        self.reports.iter().find_map(|report| report.segment(segment))
+    }
+
+    /// Returns the members that have answered, each with the address at which it did.
+    pub fn members(&self) -> impl Iterator<Item = (&str, &SegmentStatus)> {
+        self.membership.members.iter().filter_map(|member| {
+            let (_, report) = self.place_of(member)?;
+            Some((report.address.as_str(), report.segment(member.segment)?))
+        })
+    }
+
+    pub fn name(&self) -> Option<&VolumeName> {
+        self.segments().find_map(|status| status.volume_name.as_ref())
+    }
+
+    /// Returns the node at which a member has answered, or else the one at its address.
+    pub(crate) fn place_of(&self, member: &SegmentMember) -> Option<(&NodeClient, &NodeReport)> {
+        let places = || self.nodes.iter().zip(&self.reports);
+        let answered = places().find(|(_, report)| report.segment(member.segment).is_some());
+        answered.or_else(|| places().find(|(_, report)| report.address == member.address))
+    }
+
+    /// Whether the creation of the volume was interrupted: all members' nodes answer, no segment can have content, and a
+    /// member lacks the membership.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        let members = || self.membership.members.iter();
+        let is_assigned = |member: &SegmentMember| {
+            let known = self
+                .status(member.segment)
+                .and_then(|status| status.membership.as_ref());
+            known.is_some()
+        };
+        self.membership.version == 1
+            && members().all(|member| {
+                self.place_of(member)
+                    .is_some_and(|(_, report)| report.outcome.is_ok())
+            })
+            && self
+                .segments()
+                .all(|status| status.base.is_none() && status.state != SegmentState::Damaged)
+            && !members().all(is_assigned)
+    }
+
+    /// Returns a line about each node.
+    pub(crate) fn describe(&self) -> Vec<String> {
+        self.reports.iter().map(describe).collect()
+    }
+
+    fn segments(&self) -> impl Iterator<Item = &SegmentStatus> {
+        self.reports.iter().flat_map(NodeReport::segments)
+    }
+}
+
+/// Finds the configured volume, or the only one that the nodes keep, and opens its segments. Waits for all nodes as long as
+/// the timeouts allow, unless every member has answered.
+///
+/// # Errors
+/// See [`LocateError`].
+pub async fn locate_volume(config: &ClientConfig) -> Result<LocatedVolume, LocateError> {
+    locate(config, None, None, WaitFor::All).await
+}
+
+/// Does the same. Among several volumes, `cluster` selects the one with this system identifier. `known` is a membership
+/// that counts as reported.
+pub(crate) async fn locate(
+    config: &ClientConfig,
+    cluster: Option<u64>,
+    known: Option<&Membership>,
+    wait_for: WaitFor,
+) -> Result<LocatedVolume, LocateError> {
+    let nodes = config
+        .nodes
+        .iter()
+        .map(|address| NodeClient::new(address, &config.transport));
+    let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+    let volume = match config.volume {
+        Some(volume) => volume,
+        None => choose(config, &nodes, cluster).await?,
+    };
+    let mut search = Search {
+        nodes,
+        reports: Vec::new(),
+        highest: known.cloned(),
+    };
+    search.run(config, volume, wait_for).await?;
+    let Search {
+        nodes,
+        reports,
+        highest,
+    } = search;
+    if let Some(membership) = highest {
+        return Ok(LocatedVolume {
+            volume,
+            membership,
+            reports,
+            nodes,
+        });
+    }
+    match absence(&reports) {
+        LocateError::NoVolume
+            if reports
+                .iter()
+                .filter_map(NodeReport::status)
+                .any(|node| node.has_other_volumes) =>
+        {
+            Err(LocateError::OtherVolume {
+                expected: volume,
+                found: VolumeList::query(config).await?,
+            })
+        }
+        error => Err(error),
+    }
+}
+
+async fn choose(
+    config: &ClientConfig,
+    nodes: &[NodeClient],
+    cluster: Option<u64>,
+) -> Result<VolumeId, LocateError> {
+    let reports = probe_nodes(nodes, None, &config.transport.timeouts, WaitFor::Most).await;
+    let volumes = VolumeList::of(&reports);
+    if volumes.0.is_empty() {
+        return Err(absence(&reports));
+    }
+    volumes.only(cluster).ok_or(LocateError::SeveralVolumes(volumes))
+}
+
+/// Returns the error for reports without a membership.
+fn absence(reports: &[NodeReport]) -> LocateError {
+    if is_absent(reports) {
+        return LocateError::NoVolume;
+    }
+    LocateError::TooFewAnswers(reports.iter().map(describe).collect())
+}
+
+/// Whether there is certainly no volume. Silent nodes count as spares only if they are too few to keep one.
+fn is_absent(reports: &[NodeReport]) -> bool {
+    let silent = reports.iter().filter(|report| report.outcome.is_err()).count();
+    let are_spares = reports.len() - silent >= MEMBERS && silent < write_quorum(MEMBERS);
+    let mut segments = reports.iter().flat_map(NodeReport::segments);
+    (silent == 0 || are_spares) && segments.all(|status| status.state == SegmentState::Unassigned)
+}
+
+fn describe(report: &NodeReport) -> String {
+    let address = &report.address;
+    match (&report.outcome, report.segments().first()) {
+        (Err(error), _) => format!("{address} {error}"),
+        (Ok(node), None) => format!("{} ({address}) has no segment of the volume", node.node),
+        (Ok(node), Some(status)) => format!(
+            "{} ({address}) is {:?} {}",
+            node.node, status.state, status.message
+        )
+        .trim_end()
+        .to_owned(),
+    }
+}
+
+struct Search {
+    nodes: Vec<NodeClient>,
+    /// One for each node that has been queried. It is a timeout until the answer arrives.
+    reports: Vec<NodeReport>,
+    highest: Option<Membership>,
+}
+
+impl Search {
+    async fn run(
+        &mut self,
+        config: &ClientConfig,
+        volume: VolumeId,
+        wait_for: WaitFor,
+    ) -> Result<(), ConfigError> {
+        let timeouts = &config.transport.timeouts;
+        let mut answers = FuturesUnordered::new();
+        loop {
+            for (index, node) in self.nodes.iter().enumerate().skip(self.reports.len()) {
+                self.reports.push(NodeReport {
+                    address: node.address.clone(),
+                    outcome: Err(CallError::TimedOut(GRACE)),
+                });
+                let node = node.clone();
+                answers.push(async move { (index, status(&node, Some(volume), timeouts).await) });
+            }
+            if self.highest.is_some() && self.missing().next().is_none() {
+                return Ok(());
+            }
+            // The configured addresses get a head start, because members are preferably reached there.
+            let leads = self.leads();
+            let can_go_on = !leads.is_empty() || (wait_for == WaitFor::Most && self.is_enough());
+            let patience = if can_go_on { GRACE } else { Duration::MAX };
+            if let Ok(Some((index, outcome))) = tokio::time::timeout(patience, answers.next()).await {
+                self.reports[index].outcome = outcome.map(Box::new);
+                let reported = highest_membership(self.reports[index].segments());
+                self.highest = reported
+                    .cloned()
+                    .into_iter()
+                    .chain(self.highest.take())
+                    .max_by_key(order);
+            } else if leads.is_empty() || self.nodes.len() >= config.nodes.len() + MAX_FOLLOWED {
+                return Ok(());
+            } else {
+                for address in leads {
+                    self.nodes.push(NodeClient::new(&address, &config.transport)?);
+                }
+            }
+        }
+    }
+
+    fn status(&self, segment: SegmentId) -> Option<&SegmentStatus> {
+        self.reports.iter().find_map(|report| report.segment(segment))
+    }
+
+    fn missing(&self) -> impl Iterator<Item = &SegmentMember> {
+        let members = self.highest.iter().flat_map(|membership| &membership.members);
+        members.filter(|member| self.status(member.segment).is_none())
+    }
+
+    /// Returns the addresses of missing members that have not been queried.
+    fn leads(&self) -> BTreeSet<String> {
+        let addresses = self.missing().map(|member| member.address.clone());
+        addresses
+            .filter(|address| self.nodes.iter().all(|node| node.address != *address))
+            .collect()
+    }
+
+    /// Whether the caller can continue without further answers.
+    fn is_enough(&self) -> bool {
+        let can_vote = |segment| {
+            self.status(segment)
+                .is_some_and(|status| status.state != SegmentState::Damaged)
+        };
+        match &self.highest {
+            Some(membership) => QuorumSet::of(membership).is_write_quorum(can_vote),
+            None => is_absent(&self.reports),
+        }
+    }
+}
+
+/// Returns the highest membership of these segments, which must be of one volume.
+pub fn highest_membership<'a>(
+    segments: impl IntoIterator<Item = &'a SegmentStatus>,
+) -> Option<&'a Membership> {
+    let reported = segments
+        .into_iter()
+        .filter_map(|status| status.membership.as_ref());
+    reported
+        .filter(|membership| !membership.members.is_empty())
+        .max_by_key(|membership| order(membership))
+}
+
+fn order(membership: &Membership) -> impl Ord + use<> {
+    (membership.rank(), membership.address_revision)
+}

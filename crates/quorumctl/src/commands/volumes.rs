@@ -1,0 +1,189 @@
+//! `quorumctl volume list`, `create` and `delete`.
+
+use std::io::{IsTerminal, stdin};
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+use client::{
+    ListedVolume, NodeReport, SegmentStatus, VolumeList, create_volume, delete_volume, highest_membership,
+    probe,
+};
+use quorum::segment::{ANY_CLUSTER, SegmentState};
+use serde::Serialize;
+use serde_json::json;
+use types::{Lsn, VolumeId, VolumeName};
+
+use crate::invocation::Invocation;
+use crate::output::{bytes, print_json, print_text, table};
+
+#[derive(Args, Debug)]
+pub struct Create {
+    /// A name that --volume accepts in place of the UUID
+    #[arg(long)]
+    name: Option<VolumeName>,
+}
+
+#[derive(Args, Debug)]
+pub struct Delete {
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Serialize, Debug)]
+struct ListRow {
+    volume: VolumeId,
+    name: Option<VolumeName>,
+    system_identifier: Option<u64>,
+    /// `empty`, `in_use` or `idle`.
+    state: &'static str,
+    members: usize,
+    /// The undamaged members on the nodes that were asked.
+    members_found: usize,
+    vdl: u64,
+    /// Log and pages of the largest member.
+    size_bytes: u64,
+    /// The writer, while its lease lasts.
+    owner: Option<String>,
+}
+
+impl ListRow {
+    fn of(listed: ListedVolume, reports: &[NodeReport]) -> ListRow {
+        let segments = || {
+            reports
+                .iter()
+                .flat_map(NodeReport::segments)
+                .filter(|status| status.volume == Some(listed.volume))
+        };
+        let members = highest_membership(segments()).map_or(&[][..], |membership| &membership.members);
+        let found: Vec<&SegmentStatus> = members
+            .iter()
+            .filter_map(|member| segments().find(|status| status.segment == member.segment))
+            .filter(|status| !matches!(status.state, SegmentState::Damaged | SegmentState::Unassigned))
+            .collect();
+        let held = found
+            .iter()
+            .filter(|status| !status.lease_remaining.is_zero())
+            .max_by_key(|status| status.promised);
+        let is_empty = !found.is_empty() && found.iter().all(|status| status.base.is_none());
+        let sizes = found
+            .iter()
+            .map(|status| status.counters.log_bytes + status.counters.page_store_bytes);
+        ListRow {
+            volume: listed.volume,
+            name: listed.name,
+            system_identifier: listed.system_identifier,
+            state: match held {
+                Some(_) => "in_use",
+                None if is_empty => "empty",
+                None => "idle",
+            },
+            members: members.len(),
+            members_found: found.len(),
+            vdl: found.iter().map(|status| status.vdl.0).max().unwrap_or(0),
+            size_bytes: sizes.max().unwrap_or(0),
+            owner: held.and_then(|status| Some(status.owner.as_ref()?.to_string())),
+        }
+    }
+
+    fn cells(&self) -> Vec<String> {
+        vec![
+            self.volume.to_string(),
+            self.name
+                .as_ref()
+                .map_or_else(|| "-".to_owned(), ToString::to_string),
+            self.state.to_owned(),
+            format!("{}/{}", self.members_found, self.members),
+            Lsn(self.vdl).to_string(),
+            bytes(self.size_bytes),
+            self.owner.clone().unwrap_or_default(),
+        ]
+    }
+}
+
+pub async fn list(invocation: &Invocation<'_>) -> Result<bool> {
+    let reports = probe(&invocation.config()?).await?;
+    let mut rows: Vec<ListRow> = VolumeList::of(&reports)
+        .0
+        .into_iter()
+        .map(|listed| ListRow::of(listed, &reports))
+        .collect();
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    if invocation.json {
+        print_json(&rows)?;
+    } else {
+        let cells: Vec<Vec<String>> = rows.iter().map(ListRow::cells).collect();
+        print_text(&table(
+            &["VOLUME", "NAME", "STATE", "MEMBERS", "VDL", "SIZE", "WRITER"],
+            &cells,
+        ))?;
+    }
+    for report in &reports {
+        if let Err(error) = &report.outcome {
+            eprintln!("quorumctl: {} {error}", report.address);
+        }
+    }
+    Ok(reports.iter().all(|report| report.outcome.is_ok()))
+}
+
+pub async fn create(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
+    let mut config = invocation.config()?;
+    if let (None, Some(token)) = (config.volume, &config.transport.token) {
+        config.volume = Some(token.volume()?);
+    }
+    let volume = create_volume(&config, ANY_CLUSTER, create.name.as_ref(), &|text| {
+        eprintln!("{text}")
+    })
+    .await?;
+    if invocation.json {
+        print_json(&json!({ "volume": volume, "name": create.name }))?;
+    } else {
+        print_text(&format!("{volume}\n"))?;
+    }
+    Ok(true)
+}
+
+pub async fn delete(invocation: &Invocation<'_>, delete: &Delete) -> Result<bool> {
+    let config = invocation.config()?;
+    let Some(volume) = config.volume else {
+        bail!(
+            "name the volume to delete with --volume; the nodes list {}",
+            VolumeList::query(&config).await?
+        );
+    };
+    if !delete.yes {
+        confirm(volume)?;
+    }
+    let deleted = delete_volume(&config, volume).await?;
+    if invocation.json {
+        print_json(
+            &json!({ "volume": volume, "deleted_segments": deleted.segments, "remaining": deleted.remaining }),
+        )?;
+    } else {
+        print_text(&format!(
+            "Deleted {} segments of volume {volume}.\n",
+            deleted.segments
+        ))?;
+    }
+    if !deleted.remaining.is_empty() {
+        eprintln!(
+            "quorumctl: these nodes may still keep the volume; repeat the command later:\n  {}",
+            deleted.remaining.join("\n  ")
+        );
+    }
+    Ok(deleted.remaining.is_empty())
+}
+
+fn confirm(volume: VolumeId) -> Result<()> {
+    ensure!(
+        stdin().is_terminal(),
+        "deleting volume {volume} cannot be undone; confirm it with --yes"
+    );
+    eprint!("Delete volume {volume} and all of its data? This cannot be undone. Type \"yes\": ");
+    let mut answer = String::new();
+    stdin()
+        .read_line(&mut answer)
+        .context("could not read the answer")?;
+    ensure!(answer.trim() == "yes", "nothing was deleted");
+    Ok(())
+}

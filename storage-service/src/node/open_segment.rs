@@ -1,0 +1,185 @@
+//! A segment in service: its log, its derived state and its background tasks.
+
+use std::panic::AssertUnwindSafe;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+use types::Lsn;
+
+use super::{NodeConfig, copy_slots, copy_store, mend};
+use crate::derived::{Derived, RecordLog};
+use crate::disk::Disk;
+use crate::metrics::Latency;
+use crate::segment::{DerivedState, Segment, SegmentError, SegmentSettings};
+
+const PAUSE_AFTER_PANIC: Duration = Duration::from_secs(1);
+/// How long to wait for work on other threads after the tasks have ended, and how often to check.
+const SETTLE_PATIENCE: Duration = Duration::from_secs(1);
+const SETTLE_POLL: Duration = Duration::from_millis(5);
+
+/// An open segment. It is not closed for being idle while a request holds it.
+pub struct OpenSegment {
+    pub segment: Arc<Segment>,
+    pub derived: Arc<Derived>,
+    /// The duration of requests that were answered with pages.
+    pub page_request_time: Latency,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl DerivedState for Derived {
+    fn cut(&self, to: Lsn) {
+        Derived::cut(self, to);
+    }
+
+    fn log_floor(&self) -> Lsn {
+        Derived::log_floor(self)
+    }
+
+    fn upkeep(&self) {
+        self.try_store_again();
+    }
+
+    fn discard(&self) -> std::io::Result<()> {
+        Derived::discard(self).map_err(std::io::Error::other)
+    }
+
+    fn hurry(&self) {
+        self.request_coalescing();
+    }
+}
+
+impl OpenSegment {
+    /// Opens log and derived state. Blocks.
+    pub(super) fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        config: &NodeConfig,
+        unused_for: Duration,
+    ) -> Result<OpenSegment, SegmentError> {
+        let settings = SegmentSettings {
+            node: config.name.clone(),
+            az: config.az.clone(),
+            lease: config.lease,
+            gossip_interval: config.gossip_interval,
+            log: config.log,
+            tls: config.tls.clone(),
+        };
+        let segment = Segment::open(disk, dir, settings, unused_for)?;
+        let log: Arc<dyn RecordLog> = segment.log().clone();
+        // The copies of the settings share the node's threads for redo.
+        let derived = Derived::open(
+            &dir.join("derived"),
+            config.derived.clone(),
+            log,
+            segment.subscribe(),
+        );
+        let derived = Arc::new(derived);
+        check_that_they_fit(&segment, &derived);
+        segment.set_derived(Arc::clone(&derived) as Arc<dyn DerivedState>);
+        Ok(OpenSegment {
+            segment,
+            derived,
+            page_request_time: Latency::default(),
+            tasks: Mutex::default(),
+        })
+    }
+
+    pub(super) fn start_tasks(&self) {
+        let OpenSegment { segment, derived, .. } = self;
+        *self.tasks.lock() = vec![
+            keep_running("catching up", segment, derived, |segment, _| segment.catch_up()),
+            keep_running("upkeep", segment, derived, |segment, _| segment.keep_up()),
+            keep_running("mending pages", segment, derived, mend::run),
+            keep_running("replacing the page store", segment, derived, copy_store::run),
+            keep_running("copying slots", segment, derived, |segment, _| {
+                copy_slots::run(segment)
+            }),
+        ];
+    }
+
+    pub(super) async fn end_tasks(&self) {
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        tasks.iter().for_each(JoinHandle::abort);
+        futures::future::join_all(tasks).await;
+    }
+
+    /// Waits for work that tasks and canceled requests have left on other threads. Returns whether all of it has ended, so
+    /// that none of it can write to the directory after it was opened again.
+    pub(super) async fn settle(&self) -> bool {
+        let deadline = Instant::now() + SETTLE_PATIENCE;
+        // The segment has the second reference to the derived state.
+        while Arc::strong_count(&self.segment) > 1 || Arc::strong_count(&self.derived) > 2 {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            tokio::time::sleep(SETTLE_POLL).await;
+        }
+        true
+    }
+
+    /// Whether closing would forget a lease or damage, or interrupt a repair.
+    pub(super) fn must_stay_open(&self) -> bool {
+        let now = self.segment.now();
+        let lacks_pages = self.derived.base().is_none() || self.derived.damage().is_some();
+        self.segment.with_machine(|machine| {
+            machine.trouble().is_some()
+                || !machine.lease_remaining(now).is_zero()
+                || (lacks_pages && machine.meta().base.is_some())
+        })
+    }
+
+    /// Flushes the log, records how far it reaches, and closes the page store. Blocks.
+    pub(super) fn stop(&self) {
+        self.segment.stop();
+        self.derived.shut_down();
+    }
+}
+
+/// Spawns a task that runs until it is aborted, and restarts it after a panic.
+fn keep_running<T: Future<Output = ()> + Send + 'static>(
+    name: &'static str,
+    segment: &Arc<Segment>,
+    derived: &Arc<Derived>,
+    task: impl Fn(Arc<Segment>, Arc<Derived>) -> T + Send + Sync + 'static,
+) -> JoinHandle<()> {
+    let (segment, derived) = (Arc::clone(segment), Arc::clone(derived));
+    tokio::spawn(async move {
+        let run = || task(Arc::clone(&segment), Arc::clone(&derived));
+        while AssertUnwindSafe(run()).catch_unwind().await.is_err() {
+            tracing::error!(node = %segment.settings().node, "{name} has panicked and is being restarted");
+            tokio::time::sleep(PAUSE_AFTER_PANIC).await;
+        }
+    })
+}
+
+/// Checks that log and derived state belong together. They are stored separately, so one of them may have been lost.
+/// Only the log votes; pages are copied from a peer.
+fn check_that_they_fit(segment: &Segment, derived: &Derived) {
+    let Some(complete) = segment.with_machine(|machine| machine.meta().base) else {
+        return;
+    };
+    let begin = segment.log().begin();
+    match derived.base() {
+        // `copy_store` takes care of this.
+        None => {}
+        Some(base) if base.base != complete.base => {
+            segment.set_damaged("its pages and its log are from different imports".to_owned());
+        }
+        Some(_) if segment.log().scl() < derived.applied_lsn() => segment.set_damaged(format!(
+            "its log ends at {}, but its pages are as of {}",
+            segment.log().scl(),
+            derived.applied_lsn()
+        )),
+        Some(_) if begin > complete.base.lsn && begin > derived.log_floor().max(derived.applied_lsn()) => {
+            derived.set_damaged(format!(
+                "the log begins at {begin}, but its pages end at {}",
+                derived.applied_lsn()
+            ));
+        }
+        Some(_) => {}
+    }
+}

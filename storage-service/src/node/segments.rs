@@ -1,0 +1,354 @@
+//! The registry of a node's segments: finds the segment of a request, and opens it if necessary.
+//!
+//! ```text
+//!   add ──▶ Closed ── request ──▶ Open ── retire, delete ──▶ Removed
+//!             │  ▲──── idle ───────┘
+//!             └── cannot be opened ──▶ Unusable (later requests try again)
+//! ```
+//! Invariant: a directory is open at most once. A segment is refused as unknown only if its directory is gone, because
+//! the writer then replaces it. A request waits for a segment that is opening or closing.
+
+mod add;
+mod idle;
+mod remove;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use parking_lot::{Mutex, RwLock};
+use quorum::{Refusal, Refused, RequestContext};
+use tokio::task::spawn_blocking;
+use tonic::Status;
+use types::{SegmentId, VolumeId};
+
+pub use remove::Removal;
+
+use super::data_dir::{DataDir, io_error};
+use super::{DataDirError, NoAnswer, NodeConfig, OpenSegment, VolumeLabel};
+use crate::disk::{Disk, is_no_space};
+use crate::segment::{ClosedSegment, META_FILE_NAME, PeerReports};
+
+/// How many segments to open at the start without a request, so that they catch up with their peers.
+const OPENED_AT_START: usize = 8;
+/// How long to refuse requests after a segment could not be opened, before trying again.
+const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+
+/// The segments of one node.
+pub struct Segments {
+    config: NodeConfig,
+    dir: DataDir,
+    entries: RwLock<BTreeMap<SegmentId, Arc<Entry>>>,
+    /// The time at which each retired directory was retired, or found at the start.
+    retired: Mutex<Vec<(SegmentId, Instant)>>,
+    is_draining: AtomicBool,
+    is_stopping: AtomicBool,
+    /// Held while the node's file is written or a segment is assigned.
+    administration: Mutex<()>,
+}
+
+/// Whether a segment is in service.
+#[derive(Clone)]
+pub enum Condition {
+    Open(Arc<OpenSegment>),
+    Closed(Arc<ClosedSegment>),
+    Unusable { why: String, since: Instant },
+    Removed,
+}
+
+/// One segment at one moment.
+pub struct ListedSegment {
+    pub segment: SegmentId,
+    /// `None` if the directory does not show its volume.
+    pub label: Option<VolumeLabel>,
+    pub condition: Condition,
+}
+
+struct Entry {
+    segment: SegmentId,
+    label: Option<VolumeLabel>,
+    known_since: Instant,
+    last_request: Mutex<Instant>,
+    condition: Mutex<Condition>,
+    /// Held while the segment is opened, closed or removed, by a task that is never canceled.
+    transition: tokio::sync::Mutex<PeerReports>,
+}
+
+impl Condition {
+    fn unusable(why: String) -> Condition {
+        Condition::Unusable {
+            why,
+            since: Instant::now(),
+        }
+    }
+
+    /// Reads the directory of a segment that is not open. Blocks.
+    fn on_disk(dir: &DataDir, segment: SegmentId) -> Condition {
+        dir.inspect(segment)
+            .map_or_else(Condition::unusable, |closed| Condition::Closed(Arc::new(closed)))
+    }
+
+    /// Whether the segment is known to have no membership.
+    pub fn is_unassigned(&self) -> bool {
+        match self {
+            Condition::Open(open) => open.segment.volume().is_none(),
+            Condition::Closed(closed) => closed.meta.assignment.is_none(),
+            Condition::Unusable { .. } | Condition::Removed => false,
+        }
+    }
+}
+
+impl ListedSegment {
+    pub fn volume(&self) -> Option<VolumeId> {
+        self.label.as_ref().map(|label| label.volume)
+    }
+}
+
+impl Entry {
+    /// Reads a segment's directory. Blocks.
+    fn load(dir: &DataDir, segment: SegmentId) -> Arc<Entry> {
+        let condition = Condition::on_disk(dir, segment);
+        let mut label = dir.label(segment);
+        // The metadata has a checksum, and earlier versions wrote no label.
+        if let Condition::Closed(closed) = &condition
+            && let Some(assignment) = &closed.meta.assignment
+        {
+            label = Some(VolumeLabel {
+                volume: assignment.volume,
+                name: label.and_then(|label| label.name),
+            });
+        }
+        if let Condition::Unusable { why, .. } = &condition {
+            tracing::error!(node = %dir.node, %segment, "the segment is damaged and does not vote: {why}");
+        }
+        Arc::new(Entry {
+            segment,
+            label,
+            known_since: Instant::now(),
+            last_request: Mutex::new(Instant::now()),
+            condition: Mutex::new(condition),
+            transition: tokio::sync::Mutex::default(),
+        })
+    }
+
+    fn condition(&self) -> Condition {
+        self.condition.lock().clone()
+    }
+
+    fn note_request(&self) {
+        *self.last_request.lock() = Instant::now();
+    }
+}
+
+impl Segments {
+    /// Lists the segments of a locked data directory, and opens none. Blocks.
+    pub(super) fn load(config: NodeConfig, disk: Arc<dyn Disk>) -> Result<Segments, DataDirError> {
+        let dir = DataDir {
+            disk,
+            root: config.data.clone(),
+            node: config.name.clone(),
+        };
+        let is_draining = dir.prepare()?;
+        let segments = dir.segments().map_err(io_error(&dir.root))?;
+        let retired = dir.retired_segments().map_err(io_error(&dir.root))?;
+        let entries = segments
+            .into_iter()
+            .map(|segment| (segment, Entry::load(&dir, segment)));
+        Ok(Segments {
+            entries: RwLock::new(entries.collect()),
+            retired: Mutex::new(
+                retired
+                    .into_iter()
+                    .map(|segment| (segment, Instant::now()))
+                    .collect(),
+            ),
+            is_draining: AtomicBool::new(is_draining),
+            is_stopping: AtomicBool::new(false),
+            administration: Mutex::new(()),
+            config,
+            dir,
+        })
+    }
+
+    /// Opens the segments that were written to last.
+    pub(super) async fn open_recent(self: &Arc<Self>) {
+        let mut entries = self.entries();
+        entries.sort_by_cached_key(|entry| {
+            let meta = self.dir.segment(entry.segment).join(META_FILE_NAME);
+            Reverse(meta.metadata().and_then(|file| file.modified()).ok())
+        });
+        entries.truncate(OPENED_AT_START);
+        join_all(entries.into_iter().map(|entry| self.open(entry))).await;
+    }
+
+    pub fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    pub fn disk(&self) -> &Arc<dyn Disk> {
+        &self.dir.disk
+    }
+
+    /// Returns the free space on the node's disk, or 0 if it is not known.
+    pub fn free_bytes(&self) -> u64 {
+        self.dir.room().map_or(0, |room| room.free_bytes)
+    }
+
+    /// Lists all segments. This neither opens them nor counts as a request for them.
+    pub fn list(&self) -> Vec<ListedSegment> {
+        let listed = |entry: Arc<Entry>| ListedSegment {
+            segment: entry.segment,
+            label: entry.label.clone(),
+            condition: entry.condition(),
+        };
+        self.entries().into_iter().map(listed).collect()
+    }
+
+    /// Returns the segment that a request names, and opens it if it is closed.
+    ///
+    /// # Errors
+    /// `NotMember` if the node has no such segment of that volume, `Damaged` if it cannot be opened.
+    pub async fn find(self: &Arc<Self>, context: &RequestContext) -> Result<Arc<OpenSegment>, NoAnswer> {
+        self.open(self.entry(context.volume, context.segment)?).await
+    }
+
+    /// Returns the segment for a peer's periodic question, which does not keep it open. A closed segment opens only if
+    /// `has_news` for the peer.
+    ///
+    /// # Errors
+    /// As for [`Segments::find`], and `unavailable` if the segment stays closed.
+    pub async fn find_for_gossip(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        has_news: impl FnOnce(&ClosedSegment) -> bool,
+    ) -> Result<Arc<OpenSegment>, NoAnswer> {
+        let entry = self.entry(context.volume, context.segment)?;
+        match entry.condition() {
+            Condition::Open(open) => Ok(open),
+            Condition::Closed(closed) if !has_news(&closed) => {
+                Err(Status::unavailable("the segment is closed and has nothing newer").into())
+            }
+            _ => self.open(entry).await,
+        }
+    }
+
+    /// Opens the segments of a volume, as far as they can be opened.
+    pub async fn open_volume(self: &Arc<Self>, volume: VolumeId) {
+        let mut entries = self.entries();
+        entries.retain(|entry| entry.label.as_ref().is_some_and(|label| label.volume == volume));
+        join_all(entries.into_iter().map(|entry| self.open(entry))).await;
+    }
+
+    /// Stops all segments. None opens afterwards.
+    pub(super) async fn stop(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        let stop = |entry: Arc<Entry>| async move {
+            let _transition = entry.transition.lock().await;
+            let Condition::Open(open) = entry.condition() else {
+                return;
+            };
+            open.end_tasks().await;
+            if let Err(error) = spawn_blocking(move || open.stop()).await {
+                tracing::error!(node = %self.config.name, segment = %entry.segment, "stopping the log has failed: {error}");
+            }
+        };
+        join_all(self.entries().into_iter().map(stop)).await;
+    }
+
+    fn entries(&self) -> Vec<Arc<Entry>> {
+        self.entries.read().values().cloned().collect()
+    }
+
+    fn entry(&self, volume: VolumeId, segment: SegmentId) -> Result<Arc<Entry>, NoAnswer> {
+        let entry = self.entries.read().get(&segment).cloned();
+        entry
+            .filter(|entry| entry.label.as_ref().is_none_or(|label| label.volume == volume))
+            .ok_or_else(|| self.unknown(segment))
+    }
+
+    async fn open(self: &Arc<Self>, entry: Arc<Entry>) -> Result<Arc<OpenSegment>, NoAnswer> {
+        if let Condition::Open(open) = entry.condition() {
+            entry.note_request();
+            return Ok(open);
+        }
+        tokio::spawn(Arc::clone(self).open_in_turn(entry)).await?
+    }
+
+    async fn open_in_turn(self: Arc<Self>, entry: Arc<Entry>) -> Result<Arc<OpenSegment>, NoAnswer> {
+        let segment = entry.segment;
+        let mut reports = entry.transition.lock().await;
+        self.check_running()?;
+        let damaged =
+            |why: &str| self.refuse(Refusal::Damaged, &format!("cannot open segment {segment}: {why}"));
+        let known_problem = match entry.condition() {
+            Condition::Open(open) => {
+                entry.note_request();
+                return Ok(open);
+            }
+            Condition::Removed => return Err(self.unknown(segment)),
+            Condition::Unusable { why, since } if since.elapsed() < REOPEN_PAUSE => {
+                return Err(damaged(&why));
+            }
+            Condition::Unusable { why, .. } => Some(why),
+            Condition::Closed(_) => None,
+        };
+        let (this, unused_for) = (Arc::clone(&self), entry.last_request.lock().elapsed());
+        let opened = spawn_blocking(move || {
+            this.dir.inspect(segment)?;
+            OpenSegment::open(
+                Arc::clone(this.disk()),
+                &this.dir.segment(segment),
+                &this.config,
+                unused_for,
+            )
+            .map_err(|error| error.to_string())
+        });
+        match opened.await.unwrap_or_else(|panic| Err(panic.to_string())) {
+            Ok(open) => {
+                let open = Arc::new(open);
+                open.segment.restore_reports(std::mem::take(&mut reports));
+                open.start_tasks();
+                entry.note_request();
+                *entry.condition.lock() = Condition::Open(Arc::clone(&open));
+                tracing::info!(node = %self.config.name, %segment, scl = %open.segment.log().scl(), "opened a segment");
+                Ok(open)
+            }
+            Err(why) => {
+                if known_problem.as_ref() != Some(&why) {
+                    tracing::error!(node = %self.config.name, %segment, "the segment is damaged and does not vote: {why}");
+                }
+                *entry.condition.lock() = Condition::unusable(why.clone());
+                Err(damaged(&why))
+            }
+        }
+    }
+
+    fn check_running(&self) -> Result<(), NoAnswer> {
+        if self.is_stopping.load(Ordering::SeqCst) {
+            return Err(Status::unavailable("the node is stopping").into());
+        }
+        Ok(())
+    }
+
+    fn unknown(&self, segment: SegmentId) -> NoAnswer {
+        self.refuse(
+            Refusal::NotMember,
+            &format!("does not keep segment {segment} of this volume"),
+        )
+    }
+
+    fn refuse(&self, reason: Refusal, predicate: &str) -> NoAnswer {
+        Refused::plain(reason, format!("node {} {predicate}", self.config.name)).into()
+    }
+
+    fn disk_failure(&self, error: &io::Error) -> NoAnswer {
+        if is_no_space(error) {
+            return self.refuse(Refusal::NoSpace, "has a full disk");
+        }
+        Status::internal(format!("node {}: {error}", self.config.name)).into()
+    }
+}

@@ -1,0 +1,119 @@
+//! New segments: whether the node takes them, their directories, and their first membership.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorum::Refusal;
+use quorum::segment::{CreateRequest, SegmentMeta};
+use tokio::task::spawn_blocking;
+use types::SegmentId;
+
+use super::{Entry, ListedSegment, Segments};
+use crate::node::{NoAnswer, VolumeLabel};
+use crate::segment::Segment;
+
+/// The free space that a new segment requires, in percent of its expected size.
+const ROOM_PERCENT: u64 = 130;
+
+impl Segments {
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Relaxed)
+    }
+
+    /// Persists whether the node refuses new segments. Blocks.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn set_draining(&self, is_draining: bool) -> Result<(), NoAnswer> {
+        let _administration = self.administration.lock();
+        self.dir
+            .save_node_file(is_draining)
+            .map_err(|error| self.disk_failure(&error))?;
+        self.is_draining.store(is_draining, Ordering::Relaxed);
+        tracing::info!(node = %self.config.name, is_draining, "the mark for draining was set");
+        Ok(())
+    }
+
+    /// Creates an empty segment that will grow to `needed_bytes`. Blocks.
+    ///
+    /// # Errors
+    /// `NoSpace` if the node is draining or has too little room, or the disk fails.
+    pub fn add_empty(&self, label: &VolumeLabel, needed_bytes: u64) -> Result<SegmentId, NoAnswer> {
+        if self.is_draining() {
+            return Err(self.refuse(Refusal::NoSpace, "is draining and takes no new segments"));
+        }
+        let required = needed_bytes.saturating_mul(ROOM_PERCENT) / 100;
+        if self.free_bytes() < required {
+            self.free_retired(Duration::ZERO);
+        }
+        let free = self.free_bytes();
+        if free < required {
+            let lack = format!(
+                "has {} MB free, but the segment requires {} MB",
+                free >> 20,
+                required >> 20
+            );
+            return Err(self.refuse(Refusal::NoSpace, &lack));
+        }
+        self.add(label, |dir, segment| {
+            let meta = SegmentMeta::formatted(self.config.name.clone(), segment);
+            Segment::format(&**self.disk(), dir, &meta)
+        })
+    }
+
+    /// Adds a closed segment under a new UUID. `fill` gets an empty directory under a temporary name, and must sync what it
+    /// puts there. Blocks.
+    ///
+    /// # Errors
+    /// `fill` or the disk fails. No segment is added then.
+    pub fn add(
+        &self,
+        label: &VolumeLabel,
+        fill: impl FnOnce(&Path, SegmentId) -> io::Result<()>,
+    ) -> Result<SegmentId, NoAnswer> {
+        self.check_running()?;
+        let segment = SegmentId::random();
+        let temporary = self.dir.temporary(segment);
+        let create = || {
+            self.disk().create_dir_all(&temporary)?;
+            fill(&temporary, segment)?;
+            self.dir.save_label(&temporary, label)?;
+            self.dir.rename(&temporary, &self.dir.segment(segment))
+        };
+        if let Err(error) = create() {
+            self.dir.free(&temporary);
+            return Err(self.disk_failure(&error));
+        }
+        let entry = Entry::load(&self.dir, segment);
+        self.entries.write().insert(segment, entry);
+        tracing::info!(node = %self.config.name, %segment, volume = %label.volume, "created a segment");
+        Ok(segment)
+    }
+
+    /// Gives a segment its first membership.
+    ///
+    /// # Errors
+    /// As for [`Segments::find`], or the segment refuses, or the request would create an existing volume again.
+    pub async fn assign(self: &Arc<Self>, request: CreateRequest) -> Result<(), NoAnswer> {
+        let (volume, segment) = (request.volume, request.segment);
+        let open = self.open(self.entry(volume, segment)?).await?;
+        let this = Arc::clone(self);
+        let assign = move || {
+            let _administration = this.administration.lock();
+            // Two clients that create the same volume must not both succeed: each would have a quorum of its own.
+            let creates_volume =
+                request.membership.version == 1 && request.membership.member(segment).is_some();
+            let is_rival = |other: &ListedSegment| {
+                other.segment != segment && other.volume() == Some(volume) && !other.condition.is_unassigned()
+            };
+            if creates_volume && this.list().iter().any(is_rival) {
+                return Err(this.refuse(Refusal::Membership, &format!("already keeps volume {volume}")));
+            }
+            Ok(open.segment.create(request)?)
+        };
+        spawn_blocking(assign).await?
+    }
+}

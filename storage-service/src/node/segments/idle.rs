@@ -1,0 +1,98 @@
+//! The task that closes idle segments, and frees unassigned and retired ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+
+use super::{Condition, Entry, Removal, Segments};
+use crate::node::NoAnswer;
+
+/// How often to check the segments.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+impl Segments {
+    /// Runs until the task is aborted.
+    pub(in crate::node) async fn sweep(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            for entry in self.entries() {
+                let segment = entry.segment;
+                if let Err(problem) = self.sweep_segment(entry).await {
+                    tracing::warn!(node = %self.config.name, %segment, ?problem, "could not put an unused segment away");
+                }
+            }
+            let this = Arc::clone(&self);
+            let free = move || {
+                this.free_retired(if this.is_short_of_room() {
+                    Duration::ZERO
+                } else {
+                    this.config.keep_retired
+                })
+            };
+            if let Err(error) = spawn_blocking(free).await {
+                tracing::error!(node = %self.config.name, "freeing retired segments has failed: {error}");
+            }
+        }
+    }
+
+    async fn sweep_segment(self: &Arc<Self>, entry: Arc<Entry>) -> Result<(), NoAnswer> {
+        // An earlier version formatted a segment without a volume in every empty directory.
+        let is_overdue = entry.label.is_none() || entry.known_since.elapsed() >= self.config.keep_unassigned;
+        if is_overdue && entry.condition().is_unassigned() {
+            return tokio::spawn(Arc::clone(self).remove_in_turn(entry, Removal::Unassigned)).await?;
+        }
+        if self.is_idle(&entry, &entry.condition.lock()) {
+            return tokio::spawn(Arc::clone(self).close_in_turn(entry)).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the segment is open although no request holds it or has come lately.
+    fn is_idle(&self, entry: &Entry, condition: &Condition) -> bool {
+        let Condition::Open(open) = condition else {
+            return false;
+        };
+        let is_unused = entry.last_request.lock().elapsed() >= self.config.close_after;
+        is_unused && Arc::strong_count(open) == 1 && !open.must_stay_open()
+    }
+
+    async fn close_in_turn(self: Arc<Self>, entry: Arc<Entry>) -> Result<(), NoAnswer> {
+        let segment = entry.segment;
+        let mut reports = entry.transition.lock().await;
+        self.check_running()?;
+        let this = Arc::clone(&self);
+        let Ok(closed) = spawn_blocking(move || this.dir.inspect(segment)).await? else {
+            // It would not open again. While it is open, its next write repairs the metadata.
+            entry.note_request();
+            return Ok(());
+        };
+        let before = {
+            let mut condition = entry.condition.lock();
+            if !self.is_idle(&entry, &condition) {
+                return Ok(());
+            }
+            std::mem::replace(&mut *condition, Condition::Closed(Arc::new(closed)))
+        };
+        let Condition::Open(open) = before else {
+            unreachable!("only open segments are idle")
+        };
+        // From here on, requests wait for the transition.
+        open.end_tasks().await;
+        if !open.settle().await || open.must_stay_open() {
+            open.start_tasks();
+            entry.note_request();
+            *entry.condition.lock() = Condition::Open(open);
+            return Ok(());
+        }
+        let close = move || {
+            open.stop();
+            tracing::info!(node = %self.config.name, %segment, "closed an idle segment");
+            (open.segment.release(), Condition::on_disk(&self.dir, segment))
+        };
+        let (kept, condition) = spawn_blocking(close).await?;
+        *reports = kept;
+        *entry.condition.lock() = condition;
+        Ok(())
+    }
+}

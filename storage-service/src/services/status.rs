@@ -1,0 +1,132 @@
+//! The answer to `Status`. These functions block.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use proto::convert::{history_to_wire, uuid_to_wire};
+use proto::v1;
+use quorum::Monotonic;
+use quorum::segment::SegmentMachine;
+use types::VolumeId;
+
+use crate::access::Grant;
+use crate::node::{Condition, ListedSegment, NodeConfig, OpenSegment, Segments};
+use crate::segment::ClosedSegment;
+
+/// Reports the segments that the client may read. With `wanted`, it leaves out those of other volumes.
+pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>) -> v1::StatusReply {
+    let (shown, others): (Vec<_>, Vec<_>) = segments.list().into_iter().partition(|listed| {
+        let is_wanted = wanted
+            .zip(listed.volume())
+            .is_none_or(|(wanted, volume)| wanted == volume);
+        is_wanted && grant.could_read(listed.volume())
+    });
+    let config = segments.config();
+    v1::StatusReply {
+        node: config.name.0.clone(),
+        az: config.az.0.clone(),
+        version: proto::VERSION,
+        free_bytes: segments.free_bytes(),
+        is_draining: segments.is_draining(),
+        segments: shown
+            .iter()
+            .filter_map(|listed| segment_status(config, listed))
+            .collect(),
+        has_other_volumes: others.iter().any(|listed| !listed.condition.is_unassigned()),
+    }
+}
+
+fn segment_status(config: &NodeConfig, listed: &ListedSegment) -> Option<v1::SegmentStatus> {
+    let status = match &listed.condition {
+        Condition::Open(open) => open_status(open),
+        Condition::Closed(closed) => closed_status(closed),
+        Condition::Unusable { why, .. } => v1::SegmentStatus {
+            state: v1::SegmentState::Damaged.into(),
+            message: format!("the segment cannot be opened: {why}"),
+            ..v1::SegmentStatus::default()
+        },
+        Condition::Removed => return None,
+    };
+    let name = listed.label.as_ref().and_then(|label| label.name.as_ref());
+    Some(v1::SegmentStatus {
+        node: config.name.0.clone(),
+        az: config.az.0.clone(),
+        segment: uuid_to_wire(listed.segment.0),
+        volume: listed
+            .volume()
+            .map(|volume| uuid_to_wire(volume.0))
+            .unwrap_or_default(),
+        volume_name: name.map(ToString::to_string),
+        ..status
+    })
+}
+
+fn open_status(OpenSegment { segment, derived, .. }: &OpenSegment) -> v1::SegmentStatus {
+    let stats = derived.stats();
+    let log = segment.log();
+    let trouble = segment.left_behind().or_else(|| stats.trouble());
+    let status = segment.with_machine(|machine| v1::SegmentStatus {
+        message: machine
+            .trouble()
+            .map(str::to_owned)
+            .or(trouble)
+            .unwrap_or_default(),
+        ..machine_status(machine, segment.now())
+    });
+    v1::SegmentStatus {
+        indexed_lsn: stats.indexed.0,
+        applied_lsn: stats.applied.0,
+        floor_lsn: stats.floor.0,
+        log_bytes: log.bytes_on_disk(),
+        page_store_bytes: stats.store_bytes,
+        pages_served: stats.pages_served,
+        pages_unbuildable: stats.pages_unbuildable,
+        pages_mended: stats.pages_mended,
+        records_received: log.counters.records.load(Ordering::Relaxed),
+        syncs: log.counters.syncs.load(Ordering::Relaxed),
+        left_behind: segment
+            .members_left_behind()
+            .into_iter()
+            .map(|node| node.0)
+            .collect(),
+        ..status
+    }
+}
+
+fn closed_status(closed: &ClosedSegment) -> v1::SegmentStatus {
+    let (meta, now) = (&closed.meta, Monotonic::default());
+    let machine = SegmentMachine::recover(meta.clone(), meta.scl, meta.vdl, Duration::ZERO, now);
+    v1::SegmentStatus {
+        is_closed: true,
+        log_bytes: closed.log_bytes,
+        page_store_bytes: closed.page_store_bytes,
+        ..machine_status(&machine, now)
+    }
+}
+
+fn machine_status(machine: &SegmentMachine, now: Monotonic) -> v1::SegmentStatus {
+    let meta = machine.meta();
+    let assignment = meta.assignment.as_ref();
+    let imported = meta.base.map(|complete| complete.facts.system_identifier);
+    v1::SegmentStatus {
+        state: v1::SegmentState::from(machine.state()).into(),
+        membership: assignment.map(|assignment| assignment.membership.clone().into()),
+        system_identifier: imported
+            .or(assignment.map(|assignment| assignment.system_identifier))
+            .unwrap_or_default(),
+        facts: meta.base.map(|complete| complete.facts.into()),
+        base: meta.base.map(|complete| complete.base.into()),
+        promised: machine.promised().is_some().then(|| machine.promised().into()),
+        started: machine.started().is_some().then(|| machine.started().into()),
+        owner: meta.owner.clone().map(Into::into),
+        lease_remaining_ms: machine.lease_remaining(now).as_millis() as u64,
+        history: history_to_wire(&meta.history),
+        scl: machine.scl().0,
+        vdl: machine.vdl().0,
+        tail_cuts: meta.tail_cuts,
+        cut_bytes: meta.cut_bytes,
+        held: meta.holder.as_ref().map(|holder| holder.epoch.into()),
+        holder: meta.holder.as_ref().map(|holder| holder.owner.clone().into()),
+        ..v1::SegmentStatus::default()
+    }
+}
