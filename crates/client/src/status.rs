@@ -66,6 +66,14 @@ pub struct SegmentStatus {
     pub floor_lsn: Lsn,
     /// Nodes of members that were away so long that this node's log can no longer complete theirs.
     pub left_behind: Vec<NodeName>,
+    /// The part of a peer's snapshot that has been copied, of `copy_bytes` in all. Both are 0 without a copy.
+    pub copied_bytes: u64,
+    pub copy_bytes: u64,
+    /// The part that the current or last pass of the scrub has read, of about `scrub_bytes` in all.
+    pub scrubbed_bytes: u64,
+    pub scrub_bytes: u64,
+    /// When the last pass ended, in seconds since 1970; 0 if none has.
+    pub scrubbed_at: u64,
     pub counters: SegmentCounters,
 }
 
@@ -145,6 +153,11 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             indexed_lsn: Lsn(wire.indexed_lsn),
             applied_lsn: Lsn(wire.applied_lsn),
             floor_lsn: Lsn(wire.floor_lsn),
+            copied_bytes: wire.copied_bytes,
+            copy_bytes: wire.copy_bytes,
+            scrubbed_bytes: wire.scrubbed_bytes,
+            scrub_bytes: wire.scrub_bytes,
+            scrubbed_at: wire.scrubbed_at,
             left_behind: wire.left_behind.into_iter().map(NodeName).collect(),
             counters: SegmentCounters {
                 log_bytes: wire.log_bytes,

@@ -1,7 +1,7 @@
 //! `quorumd`: a storage node, or all six of them in one process.
 
 use std::collections::BTreeSet;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -93,6 +93,12 @@ struct Flags {
     /// left behind and must be replaced. The last tenth of the disk is never used for this.
     #[arg(long, value_name = "BYTES")]
     kept_log: Option<u64>,
+    /// Read all log and all pages this often, and mend what is damaged (default: 604800, one week). 0 turns this off.
+    #[arg(long, value_name = "SECONDS")]
+    scrub_seconds: Option<u64>,
+    /// Send pages to a peer at no more than this rate. The node also slows down by itself when commits suffer.
+    #[arg(long, value_name = "BYTES")]
+    copy_bytes_per_second: Option<NonZeroU64>,
     /// Use at most this many threads of the process to turn log into pages (default: one per core). Those that work in
     /// the background have a lower priority than everything else.
     #[arg(long, value_name = "N")]
@@ -139,6 +145,8 @@ struct ConfigFile {
     close_after_ms: Option<u64>,
     log_retention_bytes: Option<u64>,
     kept_log: Option<u64>,
+    scrub_seconds: Option<u64>,
+    copy_bytes_per_second: Option<NonZeroU64>,
     redo_threads: Option<NonZeroUsize>,
     #[serde(default)]
     skip_record: Vec<String>,
@@ -284,6 +292,12 @@ fn nodes(flags: &Flags, file: &ConfigFile) -> anyhow::Result<Vec<NodeConfig>> {
         }
         if let Some(bytes) = flags.kept_log.or(file.kept_log) {
             node.log.kept_bytes = bytes;
+        }
+        if let Some(seconds) = flags.scrub_seconds.or(file.scrub_seconds) {
+            node.derived.scrub_period = Duration::from_secs(seconds);
+        }
+        if let Some(rate) = flags.copy_bytes_per_second.or(file.copy_bytes_per_second) {
+            node.derived.copy_bytes_per_second = rate.get();
         }
         if let Some(delay) = flags.test_append_delay_ms {
             node.log.sync_delay = Duration::from_millis(delay);

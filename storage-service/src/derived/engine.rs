@@ -274,7 +274,10 @@ impl Engine {
 }
 
 /// Opens the store on a background thread, so that the store's own threads also yield to the foreground.
-fn open_store(directory: &Path, settings: &DerivedSettings) -> Result<Box<dyn PageStore>, DerivedError> {
+pub(super) fn open_store(
+    directory: &Path,
+    settings: &DerivedSettings,
+) -> Result<Box<dyn PageStore>, DerivedError> {
     let (directory, settings) = (directory.to_owned(), settings.store.clone());
     let open = move || settings.open(&directory);
     let thread = background::spawn("open store".to_owned(), open)

@@ -14,6 +14,9 @@ pub enum DerivedError {
     /// The page store here cannot be used. Ask another node.
     #[error("this node serves no pages: {0}")]
     NoPages(String),
+    /// A snapshot cannot be made, found or used. Ask again later, or ask another node.
+    #[error("no usable snapshot: {0}")]
+    NoSnapshot(String),
     /// Older versions are not kept. Ask for a later LSN.
     #[error("{asked} is below {floor}, the oldest position that this node still serves")]
     TooOld { asked: Lsn, floor: Lsn },

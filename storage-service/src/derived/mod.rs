@@ -16,6 +16,7 @@ mod error;
 mod pages;
 mod read_point;
 mod record_log;
+mod scrub;
 mod settings;
 mod snapshots;
 mod state;
@@ -34,7 +35,7 @@ use tokio::sync::watch;
 use types::{Base, ClusterFacts, ComputeId, ContentItem, Lsn, PageKey, RelFork};
 use wal::Page;
 
-pub use content::base::{Copied, ImportedBase};
+pub use content::base::ImportedBase;
 pub use content::compute_image::ImagePart;
 pub use error::DerivedError;
 pub use pages::read_pages::ReadPage;
@@ -43,8 +44,11 @@ pub use pages::unbuildable::UnbuildablePage;
 pub use pages::unchanged::BLOCKS as UNCHANGED_BLOCKS;
 pub use read_point::ReadPoint;
 pub use record_log::{LogPosition, LogRecords, LogView, RecordLog};
+pub use scrub::ScrubProgress;
 pub use settings::DerivedSettings;
-pub use snapshots::Snapshot;
+pub use snapshots::{
+    CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, Snapshot, SnapshotListing,
+};
 pub use state::redo_threads::RedoThreads;
 
 use content::import::Import;
@@ -78,11 +82,20 @@ pub struct DerivedStats {
     pub index_full_waits: u64,
     /// Why indexing or coalescing stands still; `None` if neither does.
     pub stalled: Option<String>,
+    pub copy: CopyProgress,
+    pub scrub: ScrubProgress,
 }
 
 impl DerivedStats {
-    /// What a person has to know: why work stands still, or which pages are refused.
+    /// What a person has to know: how far a copy is, why work stands still, or which pages are refused.
     pub fn trouble(&self) -> Option<String> {
+        if self.copy.total_bytes > 0 {
+            let (copied, total) = (
+                self.copy.copied_bytes >> 20,
+                self.copy.total_bytes.div_ceil(1 << 20),
+            );
+            return Some(format!("copying its pages from a peer: {copied} of {total} MB"));
+        }
         let refused = |why: &String| {
             format!(
                 "{} pages cannot be built here and are refused: {why}",
@@ -110,6 +123,10 @@ pub struct Derived {
     /// Number of times that the store was opened again in quick succession.
     reopened: AtomicU32,
     import: Mutex<Option<Import>>,
+    is_shut_down: watch::Sender<bool>,
+    lent: snapshots::LentSnapshots,
+    copy: Arc<Mutex<CopyProgress>>,
+    scrub: Mutex<ScrubProgress>,
 }
 
 /// A store that exists, or should exist, but serves no pages.
@@ -192,6 +209,10 @@ impl Derived {
             unusable: Mutex::new(None),
             reopened: AtomicU32::new(0),
             import: Mutex::new(None),
+            is_shut_down: watch::Sender::new(false),
+            lent: snapshots::LentSnapshots::open(root),
+            copy: Arc::default(),
+            scrub: Mutex::new(ScrubProgress::load(root)),
         };
         if let Err(error) = derived.open_current() {
             tracing::error!(%error, "the page store cannot be used: this node keeps the log and serves no pages");
@@ -313,19 +334,7 @@ impl Derived {
     /// The directory cannot be used.
     pub fn begin_import(&self, base: Base, facts: ClusterFacts) -> Result<(), DerivedError> {
         let copied = None;
-        self.begin(ImportedBase { base, facts, copied })
-    }
-
-    /// Like [`Derived::begin_import`], for a copy of a peer's store that begins at `copied`.
-    ///
-    /// # Errors
-    /// The directory cannot be used.
-    pub fn begin_copy(&self, base: Base, facts: ClusterFacts, copied: Copied) -> Result<(), DerivedError> {
-        let copied = Some(copied);
-        self.begin(ImportedBase { base, facts, copied })
-    }
-
-    fn begin(&self, base: ImportedBase) -> Result<(), DerivedError> {
+        let base = ImportedBase { base, facts, copied };
         let mut import = self.import.lock();
         *import = None;
         *import = Some(Import::begin(&self.root, base, &self.settings)?);
@@ -337,49 +346,9 @@ impl Derived {
     /// # Errors
     /// No import of `base` was begun, an item is malformed, or the disk fails. The import is then void.
     pub fn import_items(&self, base: Base, items: Vec<ContentItem>) -> Result<(), DerivedError> {
-        self.with_import(base, |import| import.add(items))
-    }
-
-    /// Abandons an unfinished copy and frees its disk space.
-    pub fn abandon_copy(&self) {
-        let mut import = self.import.lock();
-        if import
-            .as_ref()
-            .is_none_or(|import| import.base().copied.is_some())
-        {
-            *import = None;
-            if let Err(error) = content::import::remove_unfinished_copies(&self.root) {
-                tracing::warn!(%error, "could not remove an unfinished copy of a page store");
-            }
-        }
-    }
-
-    /// Adds pages that the peer being copied cannot build either.
-    ///
-    /// # Errors
-    /// As for [`Derived::import_items`].
-    pub fn import_unbuildable(
-        &self,
-        base: Base,
-        pages: impl IntoIterator<Item = (PageKey, String)>,
-    ) -> Result<(), DerivedError> {
-        self.with_import(base, |import| {
-            for (key, why) in pages {
-                import.add_unbuildable(&key, why);
-            }
-            Ok(())
-        })
-    }
-
-    fn with_import(
-        &self,
-        base: Base,
-        add: impl FnOnce(&mut Import) -> Result<(), DerivedError>,
-    ) -> Result<(), DerivedError> {
         let mut import = self.import.lock();
         let begun = import.as_mut().filter(|import| import.base().base == base);
-        let import_begun = begun.ok_or_else(not_begun)?;
-        let added = import_begun.check_room().and_then(|()| add(import_begun));
+        let added = begun.ok_or_else(not_begun)?.add(items);
         if added.is_err() {
             *import = None;
         }
@@ -462,6 +431,10 @@ impl Derived {
         self.settings.read_wait
     }
 
+    pub fn settings(&self) -> &DerivedSettings {
+        &self.settings
+    }
+
     pub fn indexed_lsn(&self) -> Lsn {
         *self.indexed.all.borrow()
     }
@@ -473,8 +446,11 @@ impl Derived {
     }
 
     /// Returns the floor of the log: records that end at or below it are needed neither for the derived state nor for
-    /// rebuilding WAL.
+    /// rebuilding WAL. A segment that waits for a peer's snapshot needs all of its log.
     pub fn log_floor(&self) -> Lsn {
+        if self.copy.lock().total_bytes > 0 {
+            return Lsn::INVALID;
+        }
         self.engine().map_or(Lsn::INVALID, |engine| engine.log_floor())
     }
 
@@ -607,12 +583,17 @@ impl Derived {
 
     /// Returns statistics for people and for the `Status` request.
     pub fn stats(&self) -> DerivedStats {
+        let without_engine = DerivedStats {
+            copy: *self.copy.lock(),
+            scrub: self.scrub.lock().clone(),
+            ..Default::default()
+        };
         let engine = match self.engine() {
             Ok(engine) => engine,
             Err(error) => {
                 return DerivedStats {
                     stalled: matches!(error, DerivedError::NoPages(_)).then(|| error.to_string()),
-                    ..DerivedStats::default()
+                    ..without_engine
                 };
             }
         };
@@ -628,7 +609,7 @@ impl Derived {
             rounds: counters.rounds.load(Ordering::Relaxed),
             index_full_waits: counters.index_full_waits.load(Ordering::Relaxed),
             stalled: engine.stalled(),
-            ..DerivedStats::default()
+            ..without_engine
         };
         let (first, count) = engine.unbuildable.first(1);
         stats.pages_unbuildable = count as u64;
@@ -677,8 +658,15 @@ impl Derived {
         }
     }
 
+    /// Waits until [`Derived::shut_down`] is called.
+    pub async fn wait_shut_down(&self) {
+        drop(self.is_shut_down.subscribe().wait_for(|is_so| *is_so).await);
+    }
+
     /// Ends the background work and closes the store. Reads fail from then on.
     pub fn shut_down(&self) {
+        self.is_shut_down.send_replace(true);
+        self.lent.remove_all();
         *self.import.lock() = None;
         let running = self.running.write().take();
         drop(running);

@@ -32,6 +32,12 @@ pub struct DerivedSettings {
     pub held_bytes: u64,
     /// How long a read waits for records that are on their way.
     pub read_wait: Duration,
+    /// How long to keep a snapshot that no peer is copying.
+    pub snapshot_expiry: Duration,
+    /// The highest rate at which to send a snapshot to a peer.
+    pub copy_bytes_per_second: u64,
+    /// How often to read the whole log and page store in search of damage; zero for never.
+    pub scrub_period: Duration,
     /// The threads that build pages. The nodes of a process share them.
     pub redo_threads: RedoThreads,
     pub store: StoreSettings,
@@ -76,6 +82,9 @@ impl Default for DerivedSettings {
             rest_factor: 3,
             held_bytes: 64 << 30,
             read_wait: Duration::from_secs(5),
+            snapshot_expiry: Duration::from_secs(600),
+            copy_bytes_per_second: 4 << 30,
+            scrub_period: Duration::from_secs(7 * 24 * 3600),
             redo_threads: RedoThreads::default(),
             store: StoreSettings::default(),
             skipped_records: BTreeSet::new(),

@@ -120,6 +120,7 @@ pub struct LogCounters {
     pub bytes: AtomicU64,
     /// Duration of the write and the sync of each group.
     pub sync_time: Latency,
+    pub recent_syncs: super::RecentSyncs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -572,7 +573,9 @@ impl HotLog {
             std::thread::sleep(self.settings.sync_delay);
         }
         tail.file.sync()?;
-        self.counters.sync_time.record(started.elapsed());
+        let elapsed = started.elapsed();
+        self.counters.sync_time.record(elapsed);
+        self.counters.recent_syncs.record(elapsed);
         self.counters.syncs.fetch_add(1, Ordering::Relaxed);
         self.counters
             .bytes

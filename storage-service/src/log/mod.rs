@@ -14,6 +14,7 @@ pub mod frame;
 mod hot_log;
 mod mend;
 mod read;
+mod recent_syncs;
 mod recover;
 mod trim;
 
@@ -23,8 +24,9 @@ use wal::InRun;
 
 pub use hot_log::{AppendBatch, Appended, HotLog, LogCounters, LogObserver, LogSettings, OpenLog};
 pub use mend::Hole;
+pub use recent_syncs::RecentSyncs;
 pub use recover::{LogError, Recovered};
-pub use trim::Needs;
+pub use trim::{DiskPressure, Needs};
 
 /// The place of a record's bytes in the log's files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -17,6 +17,16 @@ pub struct Needs {
     pub slots: Lsn,
 }
 
+/// How urgently the log needs room on its disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskPressure {
+    Low,
+    /// The last tenth is in use.
+    Short,
+    /// Records are refused.
+    Full,
+}
+
 /// The limits of a trim.
 struct Limits {
     /// Bytes to keep even if nothing needs them.
@@ -88,13 +98,22 @@ impl HotLog {
         is_long && room.is_some_and(|room| room.is_nearly_full())
     }
 
+    pub fn disk_pressure(&self) -> DiskPressure {
+        if self.is_waiting_for_space() {
+            DiskPressure::Full
+        } else if self.disk.room(&self.dir).is_some_and(|room| room.is_short()) {
+            DiskPressure::Short
+        } else {
+            DiskPressure::Low
+        }
+    }
+
     fn limits(&self) -> Limits {
         let unneeded_bytes = match self.is_waiting_for_space() {
             true => 0,
             false => self.settings.retention_bytes,
         };
-        let is_short = self.disk.room(&self.dir).is_some_and(|room| room.is_short());
-        let is_crowded = is_short || self.is_waiting_for_space();
+        let is_crowded = self.disk_pressure() != DiskPressure::Low;
         let for_members_bytes = match is_crowded {
             true => unneeded_bytes,
             false => self.settings.kept_bytes.max(unneeded_bytes),

@@ -99,7 +99,7 @@ const NODE_COUNTERS: [NodeFigure; 3] = [
     ),
 ];
 
-const GAUGES: [Figure; 13] = [
+const GAUGES: [Figure; 18] = [
     ("active", "1 if the segment takes part in the quorum", |it| {
         u64::from(it.is_active)
     }),
@@ -146,12 +146,35 @@ const GAUGES: [Figure; 13] = [
     ("indexed_pages", "Pages that have records in the index", |it| {
         it.derived.indexed_pages
     }),
+    (
+        "copy_size_bytes",
+        "Size of the peer's snapshot that is being copied; 0 without a copy",
+        |it| it.derived.copy.total_bytes,
+    ),
+    (
+        "copy_done_bytes",
+        "Part of that snapshot that has arrived",
+        |it| it.derived.copy.copied_bytes,
+    ),
+    (
+        "scrub_size_bytes",
+        "Estimated size of the current or last pass of the scrub",
+        |it| it.derived.scrub.total_bytes,
+    ),
+    ("scrub_done_bytes", "Part of that pass that has been read", |it| {
+        it.derived.scrub.read_bytes
+    }),
+    (
+        "scrub_completed_timestamp_seconds",
+        "When the last pass of the scrub ended; 0 if none has",
+        |it| it.derived.scrub.completed_at,
+    ),
     ("pages_unbuildable", "Pages that wait for a peer's copy", |it| {
         it.derived.pages_unbuildable
     }),
 ];
 
-const COUNTERS: [Figure; 9] = [
+const COUNTERS: [Figure; 10] = [
     (
         "records_received",
         "Records received from the writer and from peers",
@@ -181,6 +204,11 @@ const COUNTERS: [Figure; 9] = [
         "pages_failed",
         "Pages that readers requested but that could not be built",
         |it| it.derived.pages_failed,
+    ),
+    (
+        "scrub_findings",
+        "Damaged places that the scrub has found",
+        |it| it.derived.scrub.findings,
     ),
     ("pages_mended", "Pages replaced by a peer's copy", |it| {
         it.derived.pages_mended

@@ -1,297 +1,250 @@
-//! The task that replaces a lost or damaged page store with a copy of a peer's.
+//! The task that gives a segment a peer's snapshot as its page store: a new member, or one whose store is lost or damaged.
 //!
 //! ```text
-//!  hold a read point at a peer ──► its image (sizes, transaction state, maps, …) ──► a new store
-//!                                  pages of each fork                            ──► the same
-//!                                  WAL of the segment that the point is in       ──► the same ──► the complete one
+//!  a donor makes a snapshot that this log continues ──► its files ──► opened and indexed as after a restart
 //! ```
-//! The read point is durable in the quorum, and this node's log reaches it, so everything after it is indexed from the
-//! log, as after a restart. Until then the segment votes but serves no pages, or it continues with what can still be
-//! read from the damaged store.
+//! Until then the segment votes but serves no pages, or it continues with what can still be read from the damaged store.
 
-use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use futures::{StreamExt, TryStreamExt};
-use proto::v1;
-use proto::v1::pages_client::PagesClient;
-use proto::v1::state_client::StateClient;
-use proto::v1::wal_client::WalClient;
-use quorum::segment::CompleteBase;
-use tonic::Status;
-use tonic::transport::Channel;
-use types::{BLOCK_SIZE, ContentItem, ForkNumber, Lsn, PageKey, RelFork, SegmentMember};
+use proto::convert::uuid_to_wire;
+use proto::v1::peer_client::PeerClient;
+use proto::{WireError, v1};
+use tokio::task::block_in_place;
+use tonic::{Status, Streaming};
+use types::SegmentId;
 
 use super::mend;
-use crate::derived::{Copied, Derived, DerivedError};
+use crate::derived::{Derived, DerivedError, IncomingSnapshot, SnapshotListing};
 use crate::segment::Segment;
 use crate::segment::catch_up::{MAX_MESSAGE_BYTES, peer_channel};
 
 /// How often to check whether a copy is needed.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long to wait after all peers have failed to provide a copy.
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// How long to wait after a copy. If the new store looks damaged as well, for whatever reason, copying must not keep
-/// all disks busy.
-const PAUSE_AFTER_COPY: Duration = Duration::from_secs(600);
-/// How many pages to request at once: 2 MB.
-const PAGES_PER_REQUEST: u32 = 256;
-/// How many requests to send to a peer at a time: it has others to serve as well.
-const REQUESTS_IN_FLIGHT: usize = 2;
-/// How long a peer may take to send the next message.
+/// How long to wait before asking again. The pause doubles each time that all peers have failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// The longest pause after a copy. It doubles with each copy: if every new store looks damaged, for whatever reason,
+/// copying must not keep all disks busy.
+const MAX_PAUSE_AFTER_COPY: Duration = Duration::from_secs(600);
+/// How long a donor that is connected may take to send the next message.
 const PATIENCE: Duration = Duration::from_secs(120);
+/// How long to wait for a donor that is gone, in addition to the time that copying its files again would take.
+const DONOR_PATIENCE: Duration = Duration::from_secs(2);
+const EXPECTED_BYTES_PER_SECOND: u64 = 200 << 20;
 
-/// The reason why a peer's store was not copied.
-type Problem = String;
-
-fn say(error: impl Display) -> Problem {
-    error.to_string()
+/// The reason why a snapshot was not copied.
+#[derive(Debug, thiserror::Error)]
+enum CopyError {
+    /// Asking this donor for the same again is useless.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Interrupted(String),
+    #[error(transparent)]
+    Wire(#[from] WireError),
+    #[error(transparent)]
+    File(#[from] std::io::Error),
+    #[error(transparent)]
+    Store(#[from] DerivedError),
 }
 
 /// Runs until the task is aborted.
 pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
+    let mut view = segment.subscribe();
+    let mut pause_after_copy = INTERVAL;
+    while view.wait_for(|view| view.started.is_some()).await.is_ok() {
         let checked = Arc::clone(&derived);
-        let check = move || checked.check_failing_store();
+        let check = move || {
+            checked.check_failing_store();
+            if checked.has_no_store() {
+                checked.set_damaged("they have yet to be copied from a peer".to_owned());
+            } else if checked.damage().is_none() {
+                checked.abandon_copy();
+            }
+        };
         if let Err(error) = tokio::task::spawn_blocking(check).await {
             tracing::error!("checking the page store has failed: {error}");
         }
-        let node = &segment.settings().node;
-        let (Some(membership), Some(base)) = (
-            segment.membership(),
-            segment.with_machine(|machine| machine.meta().base),
-        ) else {
+        let Some(why) = derived.damage() else {
+            tokio::time::sleep(INTERVAL).await;
             continue;
         };
-        if derived.has_no_store() {
-            derived.set_damaged("it is missing".to_owned());
+        tracing::warn!(node = %segment.settings().node, why, "copying the pages of a peer");
+        Receiver {
+            segment: &segment,
+            derived: &derived,
         }
-        let Some(damage) = derived.damage() else { continue };
-        tracing::warn!(%node, damage, "replacing the page store with a copy of a peer's");
-        let mut is_replaced = false;
-        for peer in membership
-            .members
-            .iter()
-            .filter(|member| member.segment != segment.id())
+        .replace_store()
+        .await;
+        tokio::time::sleep(pause_after_copy).await;
+        pause_after_copy = (pause_after_copy * 2).min(MAX_PAUSE_AFTER_COPY);
+    }
+}
+
+struct Receiver<'a> {
+    segment: &'a Segment,
+    derived: &'a Derived,
+}
+
+impl Receiver<'_> {
+    /// Tries one donor after another until the segment has a good store.
+    async fn replace_store(&self) {
+        let node = &self.segment.settings().node;
+        if let Some(incoming) = block_in_place(|| self.derived.resume_copy())
+            && let Err(error) = self.complete(incoming).await
         {
-            match copy_from(&segment, &derived, peer, base).await {
-                Ok(at) => {
-                    tracing::info!(%node, peer = %peer.node, %at, "replaced the page store");
-                    is_replaced = true;
-                    break;
-                }
-                Err(problem) => {
-                    let abandoning = Arc::clone(&derived);
-                    let abandon = move || abandoning.abandon_copy();
-                    if let Err(error) = tokio::task::spawn_blocking(abandon).await {
-                        tracing::error!("could not discard an incomplete copy: {error}");
+            tracing::info!(%node, %error, "the copy from before the restart cannot be completed");
+        }
+        let mut pause = RETRY_PAUSE;
+        while self.derived.damage().is_some() {
+            for donor in self.donors() {
+                match self.copy_from(donor).await {
+                    Ok(()) => return,
+                    Err(error) => {
+                        tracing::info!(%node, %donor, %error, "this peer's pages cannot be copied now")
                     }
-                    tracing::info!(%node, peer = %peer.node, problem, "this peer's page store cannot be copied now");
                 }
             }
+            block_in_place(|| self.derived.abandon_copy());
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(MAX_RETRY_PAUSE);
         }
-        let pause = if is_replaced {
-            PAUSE_AFTER_COPY
-        } else {
-            RETRY_PAUSE
-        };
-        tokio::time::sleep(pause).await;
     }
-}
 
-/// The peer to copy from, and the read point of the copy.
-struct CopySource {
-    channel: Channel,
-    context: v1::Context,
-    at: Lsn,
-}
+    /// Returns the other members, those of this zone first. There are none for a segment that has no use for pages.
+    fn donors(&self) -> Vec<SegmentId> {
+        let is_well = self.segment.with_machine(|machine| machine.trouble().is_none())
+            && self.segment.left_behind().is_none();
+        let membership = self.segment.membership().filter(|_| is_well);
+        let mut members = membership.map_or_else(Vec::new, |membership| membership.members);
+        members.retain(|member| member.segment != self.segment.id());
+        members.sort_by_key(|member| member.az != self.segment.settings().az);
+        members.iter().map(|member| member.segment).collect()
+    }
 
-/// Copies a peer's page store. Returns the LSN at which the new store begins.
-async fn copy_from(
-    segment: &Arc<Segment>,
-    derived: &Arc<Derived>,
-    peer: &SegmentMember,
-    CompleteBase { base, facts }: CompleteBase,
-) -> Result<Lsn, Problem> {
-    let view = *segment.subscribe().borrow();
-    let at = view.vdl.min(view.scl);
-    let context = mend::context(segment, peer, view.started).filter(|_| view.started.is_some());
-    let source = CopySource {
-        channel: peer_channel(&peer.address, segment.settings().tls.as_ref())
-            .ok_or("its address is invalid")?,
-        context: context.ok_or("no epoch has been started")?.into(),
-        at,
-    };
-    let _held = source.hold().await?;
-    let mut image = source.image().await?;
-    let mut last_record_start = None;
-    let mut sizes: Vec<(RelFork, u32)> = Vec::new();
-    while let Some(part) = in_time(image.message()).await? {
-        refuse(part.refused)?;
-        if last_record_start.is_none() {
-            let copied = Copied {
-                at,
-                last_record_start: Lsn(part.last_record_lsn),
+    async fn copy_from(&self, donor: SegmentId) -> Result<(), CopyError> {
+        let request = v1::PullSnapshotRequest {
+            log_begin: self.segment.log().begin().0,
+            ..Default::default()
+        };
+        let listing = next(&mut self.ask(donor, request).await?).await?.listing;
+        let listing = SnapshotListing::try_from(listing.ok_or(WireError::Missing("the listing"))?)?;
+        let release = files_request(&listing, listing.files.len());
+        match block_in_place(|| self.derived.begin_copy(donor, listing)) {
+            Ok(incoming) => self.complete(incoming).await,
+            Err(error) => {
+                self.release(donor, release).await;
+                Err(error.into())
+            }
+        }
+    }
+
+    async fn complete(&self, mut incoming: IncomingSnapshot) -> Result<(), CopyError> {
+        self.pull_with_retries(&mut incoming).await?;
+        let (donor, applied) = (incoming.donor, incoming.listing().applied);
+        self.release(donor, files_request(incoming.listing(), incoming.next_file()))
+            .await;
+        // Any other snapshot would be ahead of the log as well, so there is no limit to this wait.
+        let mut view = self.segment.subscribe();
+        let is_reached = view
+            .wait_for(|view| view.vdl.min(view.scl) >= applied)
+            .await
+            .is_ok();
+        let base = self
+            .segment
+            .with_machine(|machine| machine.meta().base)
+            .filter(|_| is_reached);
+        let base = base.ok_or(DerivedError::NoBase)?.base;
+        block_in_place(|| {
+            self.derived
+                .finish_copy(incoming, base, self.segment.log().begin())
+        })?;
+        tracing::info!(node = %self.segment.settings().node, %donor, %applied, "a peer's snapshot is now the page store");
+        Ok(())
+    }
+
+    async fn pull_with_retries(&self, incoming: &mut IncomingSnapshot) -> Result<(), CopyError> {
+        let mut progressed_at = Instant::now();
+        while !incoming.is_complete() {
+            let before = incoming.next_file();
+            let Err(error) = self.pull(incoming).await else {
+                break;
             };
-            last_record_start = Some(copied.last_record_start);
-            derive(derived, move |derived| derived.begin_copy(base, facts, copied)).await?;
-        }
-        let items: Result<Vec<_>, _> = part.items.into_iter().map(ContentItem::try_from).collect();
-        let items = items.map_err(say)?;
-        for item in &items {
-            // For init forks, the image also has the pages.
-            if let ContentItem::RelationSize { fork, blocks } = item
-                && fork.fork != ForkNumber::Init
-            {
-                sizes.push((*fork, *blocks));
+            incoming.rewind();
+            if incoming.next_file() > before {
+                progressed_at = Instant::now();
             }
-        }
-        derive(derived, move |derived| derived.import_items(base, items)).await?;
-    }
-    let segment_start = Lsn(at.0 - at.0 % u64::from(facts.wal_segment_bytes));
-    if segment_start < at {
-        let wal = source.wal(segment_start).await?;
-        let lsn = segment_start;
-        let prefix = vec![ContentItem::WalPrefix { lsn, wal: wal.into() }];
-        derive(derived, move |derived| derived.import_items(base, prefix)).await?;
-    }
-    let runs = sizes.into_iter().flat_map(|(fork, blocks)| {
-        let firsts = (0..blocks).step_by(PAGES_PER_REQUEST as usize);
-        firsts.map(move |first| (fork, first..blocks.min(first.saturating_add(PAGES_PER_REQUEST))))
-    });
-    let mut answers = futures::stream::iter(runs)
-        .map(|(fork, blocks)| source.pages(fork, blocks))
-        .buffer_unordered(REQUESTS_IN_FLIGHT);
-    while let Some(Pages { items, unbuildable }) = answers.try_next().await? {
-        derive(derived, move |derived| {
-            derived.import_items(base, items)?;
-            derived.import_unbuildable(base, unbuildable)
-        })
-        .await?;
-    }
-    derive(derived, move |derived| derived.finish_import(base).map(drop)).await?;
-    Ok(at)
-}
-
-/// The pages of one answer, except for those that are all zeros.
-struct Pages {
-    items: Vec<ContentItem>,
-    unbuildable: Vec<(PageKey, String)>,
-}
-
-impl CopySource {
-    /// Holds the read point until the result is dropped.
-    async fn hold(&self) -> Result<impl Sized + use<>, Problem> {
-        let request = v1::HoldReadPointRequest {
-            context: Some(self.context.clone()),
-            lsn: self.at.0,
-        };
-        let mut client = PagesClient::new(self.channel.clone());
-        let mut held = in_time(client.hold_read_point(request)).await?.into_inner();
-        let answer = in_time(held.message())
-            .await?
-            .ok_or("it does not hold the read point")?;
-        refuse(answer.refused)?;
-        Ok(held)
-    }
-
-    async fn image(&self) -> Result<tonic::Streaming<v1::ComputeImageChunk>, Problem> {
-        let request = v1::GetComputeImageRequest {
-            context: Some(self.context.clone()),
-            lsn: self.at.0,
-            control_file_only: false,
-        };
-        let mut client = StateClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        Ok(in_time(client.get_compute_image(request)).await?.into_inner())
-    }
-
-    /// Returns the WAL from `start` to the read point.
-    async fn wal(&self, start: Lsn) -> Result<Vec<u8>, Problem> {
-        let request = v1::ReadWalRequest {
-            context: Some(self.context.clone()),
-            start_lsn: start.0,
-            end_lsn: self.at.0,
-        };
-        let mut client = WalClient::new(self.channel.clone());
-        let mut chunks = in_time(client.read_wal(request)).await?.into_inner();
-        let mut wal = Vec::new();
-        while let Some(chunk) = in_time(chunks.message()).await? {
-            refuse(chunk.refused)?;
-            wal.extend_from_slice(&chunk.wal);
-        }
-        if start + wal.len() as u64 != self.at {
-            return Err(format!(
-                "{} bytes of WAL from {start} do not end at {}",
-                wal.len(),
-                self.at
-            ));
-        }
-        Ok(wal)
-    }
-
-    async fn pages(&self, fork: RelFork, blocks: std::ops::Range<u32>) -> Result<Pages, Problem> {
-        let request = v1::GetPagesRequest {
-            context: Some(self.context.clone()),
-            lsn: self.at.0,
-            not_modified_since: self.at.0,
-            fork: Some(fork.into()),
-            blocks: blocks.clone().collect(),
-            slru: None,
-        };
-        let mut client = PagesClient::new(self.channel.clone());
-        let reply = in_time(client.get_pages(request)).await?.into_inner();
-        refuse(reply.refused)?;
-        if reply.lsn != self.at.0 || reply.pages.len() != blocks.len() {
-            return Err(format!(
-                "{fork}: unexpected answer of {} pages as of {}",
-                reply.pages.len(),
-                Lsn(reply.lsn)
-            ));
-        }
-        let mut pages = Pages {
-            items: Vec::new(),
-            unbuildable: Vec::new(),
-        };
-        for (block, page) in blocks.zip(reply.pages) {
-            if !page.error.is_empty() {
-                pages
-                    .unbuildable
-                    .push((PageKey::Relation { rel: fork, block }, page.error));
-            } else if page.page.len() == BLOCK_SIZE {
-                pages.items.push(ContentItem::RelationPages {
-                    fork,
-                    first_block: block,
-                    pages: page.page,
-                });
-            } else if !page.page.is_empty() {
-                return Err(format!(
-                    "{fork}, block {block}: unexpected page size of {} bytes",
-                    page.page.len()
-                ));
+            let worth = Duration::from_secs(incoming.whole_bytes() / EXPECTED_BYTES_PER_SECOND);
+            let patience = DONOR_PATIENCE + worth.min(self.derived.settings().snapshot_expiry);
+            if matches!(error, CopyError::Refused(_)) || progressed_at.elapsed() > patience {
+                return Err(error);
             }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Ok(pages)
+        Ok(())
+    }
+
+    async fn pull(&self, incoming: &mut IncomingSnapshot) -> Result<(), CopyError> {
+        let request = files_request(incoming.listing(), incoming.next_file());
+        let mut chunks = self.ask(incoming.donor, request).await?;
+        while !incoming.is_complete() {
+            let chunk = next(&mut chunks).await?;
+            block_in_place(|| incoming.receive(&chunk.content, chunk.crc32c))?;
+        }
+        Ok(())
+    }
+
+    /// Sends the request for no more files. If it fails, the snapshot expires.
+    async fn release(&self, donor: SegmentId, request: v1::PullSnapshotRequest) {
+        if let Ok(mut chunks) = self.ask(donor, request).await {
+            let _ended = in_time(chunks.message()).await;
+        }
+    }
+
+    async fn ask(
+        &self,
+        donor: SegmentId,
+        request: v1::PullSnapshotRequest,
+    ) -> Result<Streaming<v1::SnapshotChunk>, CopyError> {
+        let started = self.segment.subscribe().borrow().started;
+        let route = self.segment.membership().and_then(|membership| {
+            let member = membership.member(donor)?;
+            let channel = peer_channel(&member.address, self.segment.settings().tls.as_ref());
+            channel.zip(mend::context(self.segment, member, started))
+        });
+        let (channel, context) =
+            route.ok_or_else(|| CopyError::Refused("it is not a member with a valid address".to_owned()))?;
+        let request = v1::PullSnapshotRequest {
+            context: Some(context.into()),
+            ..request
+        };
+        let mut client = PeerClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        Ok(in_time(client.pull_snapshot(request)).await?.into_inner())
     }
 }
 
-async fn in_time<T>(answer: impl Future<Output = Result<T, Status>>) -> Result<T, Problem> {
+fn files_request(listing: &SnapshotListing, first_file: usize) -> v1::PullSnapshotRequest {
+    v1::PullSnapshotRequest {
+        snapshot: uuid_to_wire(listing.id),
+        first_file: first_file as u32,
+        ..Default::default()
+    }
+}
+
+async fn next(chunks: &mut Streaming<v1::SnapshotChunk>) -> Result<v1::SnapshotChunk, CopyError> {
+    let chunk = in_time(chunks.message()).await?;
+    let chunk = chunk.ok_or_else(|| CopyError::Interrupted("its answer ends early".to_owned()))?;
+    match chunk.refused {
+        Some(refused) => Err(CopyError::Refused(refused.message)),
+        None => Ok(chunk),
+    }
+}
+
+async fn in_time<T>(answer: impl Future<Output = Result<T, Status>>) -> Result<T, CopyError> {
     match tokio::time::timeout(PATIENCE, answer).await {
-        Ok(answer) => answer.map_err(|status| status.message().to_owned()),
-        Err(_) => Err("it does not answer".to_owned()),
+        Ok(answer) => answer.map_err(|status| CopyError::Interrupted(status.message().to_owned())),
+        Err(_) => Err(CopyError::Interrupted("it does not answer".to_owned())),
     }
-}
-
-fn refuse(refused: Option<v1::Refused>) -> Result<(), Problem> {
-    refused.map_or(Ok(()), |refused| Err(refused.message))
-}
-
-async fn derive(
-    derived: &Arc<Derived>,
-    work: impl FnOnce(&Derived) -> Result<(), DerivedError> + Send + 'static,
-) -> Result<(), Problem> {
-    let derived = Arc::clone(derived);
-    let done = tokio::task::spawn_blocking(move || work(&derived));
-    done.await.map_err(say)?.map_err(say)
 }

@@ -5,7 +5,8 @@
 //! * `segments`: the registry that finds, opens, closes, adds and removes segments
 //! * `open_segment`: one segment in service, with the following tasks
 //! * `mend`: replaces pages that cannot be built here with copies from peers
-//! * `copy_store`: does the same for all pages when the page store is lost or damaged
+//! * `copy_store`: copies a peer's snapshot when the page store is missing or damaged
+//! * `scrub`: reads everything periodically, in search of damage
 //! * `copy_slots`: copies the replication slots from peers after a missed save
 //! * this file: starts and stops the node
 
@@ -16,6 +17,7 @@ mod data_dir;
 mod mend;
 mod no_answer;
 mod open_segment;
+mod scrub;
 mod segments;
 
 use std::io;

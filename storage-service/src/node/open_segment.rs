@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use types::Lsn;
 
-use super::{NodeConfig, copy_slots, copy_store, mend};
+use super::{NodeConfig, copy_slots, copy_store, mend, scrub};
 use crate::derived::{Derived, RecordLog};
 use crate::disk::Disk;
+use crate::log::DiskPressure;
 use crate::metrics::Latency;
 use crate::segment::{DerivedState, Segment, SegmentError, SegmentSettings};
 
@@ -45,6 +46,10 @@ impl DerivedState for Derived {
 
     fn discard(&self) -> std::io::Result<()> {
         Derived::discard(self).map_err(std::io::Error::other)
+    }
+
+    fn expire_snapshots(&self, pressure: DiskPressure) {
+        Derived::expire_snapshots(self, pressure);
     }
 
     fn hurry(&self) {
@@ -93,6 +98,7 @@ impl OpenSegment {
         *self.tasks.lock() = vec![
             keep_running("catching up", segment, derived, |segment, _| segment.catch_up()),
             keep_running("upkeep", segment, derived, |segment, _| segment.keep_up()),
+            keep_running("scrubbing", segment, derived, scrub::run),
             keep_running("mending pages", segment, derived, mend::run),
             keep_running("replacing the page store", segment, derived, copy_store::run),
             keep_running("copying slots", segment, derived, |segment, _| {
@@ -121,8 +127,11 @@ impl OpenSegment {
         true
     }
 
-    /// Whether closing would forget a lease or damage, or interrupt a repair.
+    /// Whether closing would forget a lease or damage, or interrupt a repair or a scrub.
     pub(super) fn must_stay_open(&self) -> bool {
+        if self.derived.is_scrubbing() || !self.derived.unbuildable_pages(1).is_empty() {
+            return true;
+        }
         let now = self.segment.now();
         let lacks_pages = self.derived.base().is_none() || self.derived.damage().is_some();
         self.segment.with_machine(|machine| {

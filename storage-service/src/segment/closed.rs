@@ -11,6 +11,7 @@ use quorum::slots::SlotsVersion;
 use types::NodeName;
 
 use super::{MetaFile, MetaFileError, Peer, Segment, SlotsFile};
+use crate::derived::ScrubProgress;
 use crate::disk::Disk;
 
 /// What a segment's directory shows without opening log and page store.
@@ -19,6 +20,7 @@ pub struct ClosedSegment {
     pub meta: SegmentMeta,
     /// `None` if the file of the slots is damaged.
     pub slots_version: Option<SlotsVersion>,
+    pub scrub: ScrubProgress,
     pub log_bytes: u64,
     pub page_store_bytes: u64,
 }
@@ -39,6 +41,7 @@ impl ClosedSegment {
             slots_version: SlotsFile::open(Arc::clone(disk), dir)
                 .saved()
                 .map(|saved| saved.version),
+            scrub: ScrubProgress::load(&dir.join("derived")),
             log_bytes: bytes_below(&dir.join("log")),
             page_store_bytes: bytes_below(&dir.join("derived")),
         })

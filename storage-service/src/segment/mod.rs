@@ -41,7 +41,7 @@ pub use meta_file::{FILE_NAME as META_FILE_NAME, MetaFileError};
 
 use crate::abort::AbortOnPanic;
 use crate::disk::{Disk, is_no_space};
-use crate::log::{HotLog, LogError, LogObserver, LogSettings, LogView, OpenLog};
+use crate::log::{DiskPressure, HotLog, LogError, LogObserver, LogSettings, LogView, OpenLog};
 use catch_up::Peer;
 use meta_file::MetaFile;
 use slots::SlotsFile;
@@ -56,6 +56,8 @@ pub trait DerivedState: Send + Sync + 'static {
     fn upkeep(&self);
     /// Called when the disk is nearly full, so that less of the log is needed soon.
     fn hurry(&self) {}
+    /// Removes the snapshots that have expired, and those whose room the log needs.
+    fn expire_snapshots(&self, _pressure: DiskPressure) {}
     /// Durably discards all pages, because they do not belong to the log that comes next.
     ///
     /// # Errors

@@ -70,6 +70,7 @@ impl Segment {
         let Some(derived) = self.derived.get() else {
             return;
         };
+        derived.expire_snapshots(self.log.disk_pressure());
         let needs = Needs {
             own: derived.log_floor(),
             slots: self.needed_by_slots(),

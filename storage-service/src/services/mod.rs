@@ -4,12 +4,14 @@
 
 mod admin;
 mod append_stream;
+mod copy_pace;
 mod hold;
 mod pages;
 mod peer;
 mod read_gate;
 mod segment;
 mod slots;
+mod snapshot;
 mod state;
 mod status;
 mod succession;

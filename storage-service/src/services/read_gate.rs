@@ -37,6 +37,7 @@ impl From<DerivedError> for NoAnswer {
         match &error {
             DerivedError::NoBase
             | DerivedError::NoPages(_)
+            | DerivedError::NoSnapshot(_)
             | DerivedError::TooOld { .. }
             | DerivedError::NotIndexed { .. }
             | DerivedError::Log { .. } => {

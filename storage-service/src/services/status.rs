@@ -82,6 +82,11 @@ fn open_status(OpenSegment { segment, derived, .. }: &OpenSegment) -> v1::Segmen
         pages_served: stats.pages_served,
         pages_unbuildable: stats.pages_unbuildable,
         pages_mended: stats.pages_mended,
+        copied_bytes: stats.copy.copied_bytes,
+        copy_bytes: stats.copy.total_bytes,
+        scrubbed_bytes: stats.scrub.read_bytes,
+        scrub_bytes: stats.scrub.total_bytes,
+        scrubbed_at: stats.scrub.completed_at,
         records_received: log.counters.records.load(Ordering::Relaxed),
         syncs: log.counters.syncs.load(Ordering::Relaxed),
         left_behind: segment
@@ -98,6 +103,9 @@ fn closed_status(closed: &ClosedSegment) -> v1::SegmentStatus {
     let machine = SegmentMachine::recover(meta.clone(), meta.scl, meta.vdl, Duration::ZERO, now);
     v1::SegmentStatus {
         is_closed: true,
+        scrubbed_bytes: closed.scrub.read_bytes,
+        scrub_bytes: closed.scrub.total_bytes,
+        scrubbed_at: closed.scrub.completed_at,
         log_bytes: closed.log_bytes,
         page_store_bytes: closed.page_store_bytes,
         ..machine_status(&machine, now)

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
-use storage_service::derived::{Copied, Derived, ReadPage, RecordLog};
+use storage_service::derived::{Derived, ReadPage, RecordLog};
 use storage_service::log::{LogPosition, LogRecords};
-use types::{ContentItem, Lsn, PageKey, RelFork};
+use types::{Lsn, PageKey, RelFork};
 
-use crate::derived_support::{FACTS, MemoryLog, Node, main_fork, wait_until};
+use crate::derived_support::{MemoryLog, Node, main_fork, wait_until};
 
-const BLOCKS: u32 = 50;
+pub const BLOCKS: u32 = 50;
 
-fn table() -> RelFork {
+pub fn table() -> RelFork {
     main_fork(16384)
 }
 
-fn key(block: u32) -> PageKey {
+pub fn key(block: u32) -> PageKey {
     PageKey::Relation { rel: table(), block }
 }
 
@@ -34,7 +34,7 @@ pub fn noise(seed: u32) -> Vec<u8> {
 }
 
 /// Returns a node with a table whose pages are all persisted.
-fn node_with_a_table() -> Node {
+pub fn node_with_a_table() -> Node {
     let mut node = Node::new();
     for block in 0..BLOCKS {
         let record = node.writer.heap_insert(table(), block, 1, &noise(block));
@@ -210,73 +210,4 @@ fn indexing_goes_on_after_a_panic() {
     derived.try_store_again(); // as upkeep does
     wait_until("the record is indexed", || derived.indexed_lsn() == end);
     assert_eq!(derived.stats().stalled, None);
-}
-
-/// The code with which a node copies a peer's pages is in `node::copy_store`.
-#[test]
-fn a_copy_of_a_peers_store_goes_on_from_the_log() {
-    let peer = node_with_a_table();
-    let at = peer.end();
-    let (last_record_start, image) = peer.image(at);
-    let mut node = node_with_a_table(); // the same records
-    let base = node.derived.base().unwrap();
-    node.derived.shut_down();
-    fs::remove_file(node.directory.path().join("CURRENT")).unwrap();
-    let mut derived = open(node.directory.path(), &node);
-    assert!(derived.base().is_none());
-    derived.set_damaged("it is missing".to_owned());
-
-    let copied = Copied {
-        at,
-        last_record_start,
-    };
-    derived.begin_copy(base.base, FACTS, copied).unwrap();
-    derived.import_items(base.base, image).unwrap();
-    for block in 0..BLOCKS - 1 {
-        let ReadPage::Page(page) = peer.page(table(), block, at) else {
-            panic!("a page is expected");
-        };
-        let pages = ContentItem::RelationPages {
-            fork: table(),
-            first_block: block,
-            pages: page.to_vec().into(),
-        };
-        derived.import_items(base.base, vec![pages]).unwrap();
-    }
-    let refused = [(key(BLOCKS - 1), "the peer cannot build it".to_owned())];
-    derived.import_unbuildable(base.base, refused).unwrap();
-    derived.finish_import(base.base).unwrap();
-    assert_eq!(derived.damage(), None);
-
-    std::mem::swap(&mut node.derived, &mut derived);
-    for block in 0..2 {
-        let record = node.writer.heap_insert(table(), block, 2, &[block as u8; 100]);
-        node.append(record);
-    }
-    node.coalesce();
-    let node = node.restart();
-    let end = node.end();
-    assert!(end > at);
-    assert_eq!(node.size(table(), end), Some(BLOCKS));
-    for block in 2..BLOCKS - 1 {
-        assert_eq!(node.page(table(), block, end), peer.page(table(), block, at));
-    }
-    for block in 0..2 {
-        let ReadPage::Page(page) = node.page(table(), block, end) else {
-            panic!("a page is expected");
-        };
-        let lower = u16::from_le_bytes([page[12], page[13]]);
-        assert_eq!(
-            (lower - 24) / 4,
-            2,
-            "line pointers: one of the copy, one of the log"
-        );
-    }
-    assert!(matches!(node.page(table(), BLOCKS - 1, end), ReadPage::Failed(_)));
-    let stores = fs::read_dir(node.directory.path()).unwrap();
-    let stores = stores.filter(|entry| entry.as_ref().unwrap().path().is_dir());
-    assert_eq!(stores.count(), 1, "what was replaced is gone");
-    wait_until("the page that is missing is noted", || {
-        node.derived.unbuildable_pages(9).len() == 1
-    });
 }

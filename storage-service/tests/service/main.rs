@@ -3,6 +3,7 @@
 
 mod authority;
 mod cuts;
+mod derived_copies;
 mod derived_damage;
 mod derived_image;
 mod derived_parallel;
@@ -20,6 +21,7 @@ mod log_support;
 mod metrics;
 mod moved_nodes;
 mod node_tls;
+mod repairs;
 mod segment_disk;
 mod six_nodes;
 mod store_conformance;

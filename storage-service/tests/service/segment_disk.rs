@@ -246,7 +246,59 @@ fn only_the_writer_of_the_current_epoch_saves_slots() {
     assert_eq!(loaded.slots["s"].restart_lsn, Some(BASE));
 }
 
-/// The member was away when the base was sent, so log is of no use to it.
+#[test]
+fn the_log_that_was_offered_to_a_member_without_a_base_covers_the_slots_and_is_kept() {
+    let site = Site::start(Arc::new(RealDisk), small_files());
+    let end = site.append(1, BASE, &records(10_000));
+    let wal_segment = Lsn(BASE.0.next_multiple_of(FACTS.wal_segment_bytes.into()));
+    site.save_slot(1, wal_segment + 500_000).unwrap();
+    (1..5).for_each(|member| site.hear(member, end, BASE));
+    let question = proto::convert::PeerQuestion {
+        context: site.context(1),
+        landmarks: Vec::new(),
+        address_revision: 0,
+        asker: Some(site.membership.members[5].segment),
+        wants_offer: true,
+        intact: Lsn::INVALID,
+    };
+    let offer = site.segment.answer_peer(&question).unwrap().offer.unwrap();
+    assert!(BASE < offer.begin && offer.begin <= wal_segment, "{offer:?}");
+    assert_eq!(offer.slots.slots.len(), 1);
+    let dropped = SavedSlots {
+        version: SlotsVersion { epoch: 1, number: 2 },
+        ..SavedSlots::default()
+    };
+    site.segment.adopt_slots(dropped).unwrap();
+    site.hear(5, Lsn::INVALID, Lsn::INVALID);
+    wait_for("the log is trimmed", || site.segment.log().begin() > BASE);
+    assert!(site.segment.log().begin() <= offer.begin);
+    assert_eq!(site.segment.members_left_behind(), []);
+    site.hear(5, end, offer.begin);
+    wait_for("the rest is trimmed", || site.segment.log().begin() > offer.begin);
+}
+
+/// The node died after it had made its first log file, and before it had persisted the base.
+#[test]
+fn a_log_that_was_begun_without_a_base_does_not_count() {
+    let site = Site::start(Arc::new(RealDisk), small_files());
+    site.promise(2).unwrap();
+    let other = Base {
+        id: Uuid::nil(),
+        lsn: BASE,
+    };
+    site.segment.begin_import(&site.context(2), other).unwrap();
+    site.segment
+        .log()
+        .begin_at(BASE, wal::WalLayout::new(&FACTS), history(&[]))
+        .unwrap();
+    site.promise(3).unwrap();
+    assert_eq!(
+        site.segment.with_machine(|machine| machine.meta().scl),
+        Lsn::INVALID
+    );
+}
+
+/// The member has not asked where to begin, so log is of no use to it.
 #[test]
 fn a_member_that_has_no_base_keeps_nobodys_log() {
     let site = Site::start(Arc::new(RealDisk), small_files());

@@ -45,7 +45,8 @@ pub fn require_free(directory: &Path, gigabytes: f64) -> Result<()> {
     Ok(())
 }
 
-fn first_number(command: &mut Command) -> Result<f64> {
+/// Runs a command and returns the number that its output begins with.
+pub fn first_number(command: &mut Command) -> Result<f64> {
     let text = capture(command)?;
     text.split_whitespace()
         .next()

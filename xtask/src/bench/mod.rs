@@ -21,6 +21,7 @@ mod redo_stream;
 mod replica_cost;
 mod replica_redo;
 mod restart;
+mod rewrite;
 mod scan;
 mod setup;
 mod standby;
@@ -39,7 +40,8 @@ use crate::{report, setup as machine};
 
 #[derive(Args)]
 pub struct BenchOptions {
-    /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, redo-stream, redo-records, ingest, scan,
+    /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, redo-stream, redo-records, ingest,
+    /// rewrite, scan,
     /// pointread, cached, cache-size, attach, restart, import, lag, replica-redo, replica-cost, attach-replica, failover.
     names: Vec<String>,
     /// Also append the figures to this file.
@@ -57,6 +59,9 @@ pub struct BenchOptions {
     /// Send this much WAL to the node in the benchmark ingest, in MB.
     #[arg(long, default_value_t = 10_000)]
     ingest_mb: u32,
+    /// Rewrite a table of this size in the benchmark rewrite, in MB.
+    #[arg(long, default_value_t = 1000)]
+    rewrite_mb: u32,
     /// Kill the server with this much WAL since its last checkpoint in the benchmark restart, in GB.
     #[arg(long, value_delimiter = ',', default_values_t = [0.1, 4.0])]
     wal_gb: Vec<f64>,
@@ -80,13 +85,14 @@ pub struct BenchOptions {
 
 type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 18] = [
+const BENCHMARKS: [(&str, Benchmark); 19] = [
     ("commit", commit::run),
     ("beside-a-load", beside_a_load::run),
     ("wire", wire::run),
     ("redo-stream", redo_stream::run),
     ("redo-records", redo_records::run),
     ("ingest", ingest::run),
+    ("rewrite", rewrite::run),
     ("scan", scan::run),
     ("pointread", pointread::run),
     ("cached", cached::run),

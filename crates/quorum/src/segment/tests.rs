@@ -9,8 +9,10 @@ use types::{
 use uuid::Uuid;
 
 use super::{
-    AppendHeader, CreateRequest, PromiseRequest, SegmentMachine, SegmentMeta, StartProgress, StartRequest,
+    AppendHeader, CompleteBase, CreateRequest, LogOffer, PromiseRequest, SegmentMachine, SegmentMeta,
+    StartProgress, StartRequest,
 };
+use crate::catch_up::PeerReport;
 use crate::{Monotonic, Refusal, RequestContext};
 
 const NOW: Monotonic = Monotonic(Duration::from_secs(1));
@@ -59,7 +61,7 @@ fn segment_with_log(scl: u64) -> SegmentMachine {
     segment_with_lease(scl, Duration::ZERO)
 }
 
-fn segment_with_lease(scl: u64, lease_length: Duration) -> SegmentMachine {
+fn segment_without_base(lease_length: Duration) -> SegmentMachine {
     let meta = SegmentMeta::formatted(NodeName("node-1".into()), SEGMENT);
     let mut machine = SegmentMachine::recover(meta, Lsn::INVALID, Lsn::INVALID, lease_length, NOW);
     let member = SegmentMember {
@@ -76,6 +78,11 @@ fn segment_with_lease(scl: u64, lease_length: Duration) -> SegmentMachine {
         segment: SEGMENT,
     };
     machine.create(create, NOW).unwrap();
+    machine
+}
+
+fn segment_with_lease(scl: u64, lease_length: Duration) -> SegmentMachine {
+    let mut machine = segment_without_base(lease_length);
     promise(&mut machine, 1);
     machine.begin_import(&context(1), BASE, NOW).unwrap();
     machine.complete_import(&context(1), BASE, FACTS, NOW).unwrap();
@@ -199,4 +206,52 @@ fn a_writer_that_stops_ends_its_lease() {
     assert!(machine.lease_remaining(NOW).is_zero());
     machine.append(heartbeat(false), NOW).unwrap();
     assert!(!machine.lease_remaining(NOW).is_zero(), "the writer goes on");
+}
+
+const TWO_EPOCHS: [(u64, u64); 2] = [(1, 1000), (2, 1200)];
+
+/// Returns the offer of a peer whose log is durable up to 1500.
+fn offer(entries: &[(u64, u64)], begin: u64) -> LogOffer {
+    LogOffer {
+        report: PeerReport {
+            history: history(entries),
+            scl: Lsn(1600),
+            vdl: Lsn(1500),
+        },
+        base: CompleteBase {
+            base: BASE,
+            facts: FACTS,
+        },
+        begin: Lsn(begin),
+    }
+}
+
+/// Returns the SCL and the number of the started epoch of a new member of epoch 2 after these offers.
+fn begun_from(offers: &[LogOffer]) -> (u64, u64) {
+    let mut machine = segment_without_base(Duration::ZERO);
+    promise(&mut machine, 2);
+    assert_eq!(machine.begin_log_from_peers(offers), [], "it is frozen");
+    start(&mut machine, &TWO_EPOCHS);
+    machine.begin_log_from_peers(offers);
+    (machine.scl().0, machine.started().number)
+}
+
+#[test]
+fn a_log_begins_only_where_the_accepted_history_is_durable() {
+    assert_eq!(begun_from(&[offer(&TWO_EPOCHS, 1500)]), (1500, 2));
+    assert_eq!(begun_from(&[offer(&[(1, 1000)], 1100)]), (1100, 1));
+    let useless = [
+        offer(&TWO_EPOCHS, 1550),
+        offer(&TWO_EPOCHS, 900),
+        offer(&[(1, 1000), (3, 1100)], 1150),
+        offer(&[(7, 1000)], 1000),
+    ];
+    assert_eq!(begun_from(&useless), (0, 0));
+}
+
+#[test]
+fn a_log_begins_at_the_third_highest_offer() {
+    let offers = [1500, 1400, 1000, 1300, 1100].map(|begin| offer(&TWO_EPOCHS, begin));
+    assert_eq!(begun_from(&offers).0, 1300);
+    assert_eq!(begun_from(&offers[..2]).0, 1400);
 }

@@ -39,6 +39,10 @@ const HOT_PAGE_RECORDS: usize = 512;
 const POLL: Duration = Duration::from_millis(100);
 /// How long to wait before retrying a failed round.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How often to check whether deleted images take too much space.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
+/// How long to wait after that space could not be freed.
+const RECLAIM_RETRY_PAUSE: Duration = Duration::from_secs(600);
 /// The foreground counts as busy if records arrived less than this long ago.
 const BUSY_WITHIN: Duration = Duration::from_millis(100);
 
@@ -46,7 +50,12 @@ const BUSY_WITHIN: Duration = Duration::from_millis(100);
 pub fn run(engine: &Arc<Engine>) {
     let activity = Activity::default();
     let mut leftovers = Leftovers::default();
+    let mut reclaim_at = Instant::now() + RECLAIM_INTERVAL;
     while !engine.is_stopping() {
+        if Instant::now() >= reclaim_at {
+            let pause = reclaim_space(engine, &activity);
+            reclaim_at = Instant::now() + pause;
+        }
         let quiet_for = activity.quiet_for(engine);
         match due_target(engine, quiet_for) {
             None => match leftovers.delete_some(engine) {
@@ -69,6 +78,20 @@ pub fn run(engine: &Arc<Engine>) {
                     engine.pause(RETRY_PAUSE);
                 }
             },
+        }
+    }
+}
+
+/// Lets the store free some space between two rounds. Returns how long to wait before the next time.
+fn reclaim_space(engine: &Engine, activity: &Activity) -> Duration {
+    let started = Instant::now();
+    match engine.store.reclaim_space() {
+        Ok(true) if activity.is_busy(engine) => started.elapsed() * engine.settings.rest_factor,
+        Ok(true) => Duration::ZERO,
+        Ok(false) => RECLAIM_INTERVAL,
+        Err(error) => {
+            engine.set_failure(BackgroundWork::Coalescing, &error.into());
+            RECLAIM_RETRY_PAUSE
         }
     }
 }

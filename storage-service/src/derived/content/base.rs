@@ -10,7 +10,7 @@ use crate::derived::error::DerivedError;
 pub struct ImportedBase {
     pub base: Base,
     pub facts: ClusterFacts,
-    /// Set if the store was not imported but copied from a peer's.
+    /// Set in stores that an earlier version has copied from a peer page by page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<Copied>,
 }
@@ -20,7 +20,6 @@ pub struct ImportedBase {
 pub struct Copied {
     /// End of the last record that is in the copy.
     pub at: Lsn,
-    pub last_record_start: Lsn,
 }
 
 impl ImportedBase {

@@ -3,11 +3,10 @@
 //!
 //! ```text
 //! derived/store-<import>   one directory per import
-//! derived/copy-<import>    one per copy of a peer's store
+//! derived/copy-<id>        one per snapshot that was copied from a peer
 //! derived/CURRENT          the name of the complete one
 //! ```
-//! An unfinished import is a directory that `CURRENT` does not name; the next import removes it. A copy removes the
-//! store that it replaces only once the copy is complete, because a damaged store may be the last one.
+//! An unfinished import is a directory that `CURRENT` does not name; the next import removes it.
 
 use std::fs;
 use std::io::{self, Write};
@@ -26,11 +25,10 @@ use crate::derived::state::marks::Mark;
 use crate::derived::state::meta_key::{MetaKey, VolumeItem, encode_value};
 use crate::derived::state::record_changes::{OriginValue, PreparedValue};
 use crate::derived::store::{PageStore, Space, StoreBatch};
-use crate::disk::{Disk, RealDisk};
 
 const CURRENT: &str = "CURRENT";
 pub const STORE_PREFIX: &str = "store-";
-const COPY_PREFIX: &str = "copy-";
+pub const COPY_PREFIX: &str = "copy-";
 /// Bytes in one commit.
 const BATCH_BYTES: usize = 1 << 20;
 /// Size of the pieces in which a WAL prefix is stored.
@@ -46,7 +44,8 @@ pub struct Import {
     batch: StoreBatch,
 }
 
-fn io_error(what: &str, path: &Path, error: &io::Error) -> DerivedError {
+/// Returns the error for a failed operation on a path.
+pub fn io_error(what: &str, path: &Path, error: &io::Error) -> DerivedError {
     DerivedError::Store(format!("{what} {}: {error}", path.display()))
 }
 
@@ -74,37 +73,24 @@ pub fn current_store(root: &Path) -> Result<Option<PathBuf>, DerivedError> {
     }
 }
 
-/// Removes all stores with one of these prefixes but the complete one.
-fn remove_others(root: &Path, prefixes: &[&str]) -> Result<(), DerivedError> {
+/// Removes all stores but the complete one.
+///
+/// # Errors
+/// A directory cannot be read or removed.
+pub fn remove_replaced(root: &Path) -> Result<(), DerivedError> {
     let current = current_store(root)?;
     let entries = fs::read_dir(root).map_err(|error| io_error("reading", root, &error))?;
     for entry in entries {
         let path = entry.map_err(|error| io_error("reading", root, &error))?.path();
         let is_store = path.file_name().is_some_and(|name| {
             let name = name.to_string_lossy();
-            prefixes.iter().any(|prefix| name.starts_with(prefix))
+            name.starts_with(STORE_PREFIX) || name.starts_with(COPY_PREFIX)
         });
         if is_store && Some(&path) != current.as_ref() {
             fs::remove_dir_all(&path).map_err(|error| io_error("removing", &path, &error))?;
         }
     }
     Ok(())
-}
-
-/// Removes unfinished copies.
-///
-/// # Errors
-/// A directory cannot be read or removed.
-pub fn remove_unfinished_copies(root: &Path) -> Result<(), DerivedError> {
-    remove_others(root, &[COPY_PREFIX])
-}
-
-/// Removes all stores but the complete one.
-///
-/// # Errors
-/// A directory cannot be read or removed.
-pub fn remove_replaced(root: &Path) -> Result<(), DerivedError> {
-    remove_others(root, &[STORE_PREFIX, COPY_PREFIX])
 }
 
 /// Removes all stores, beginning with the name of the complete one.
@@ -131,20 +117,10 @@ impl Import {
         base: ImportedBase,
         settings: &DerivedSettings,
     ) -> Result<Import, DerivedError> {
-        let prefix = if base.copied.is_some() {
-            // The store that `CURRENT` names may be corrupt, and so may `CURRENT` itself.
-            make_directory(root)?;
-            if current_store(root).is_ok() {
-                remove_unfinished_copies(root)?;
-            }
-            COPY_PREFIX
-        } else {
-            remove_replaced(root)?;
-            STORE_PREFIX
-        };
+        remove_replaced(root)?;
         // The complete store may come from an earlier attempt at the same import.
         let attempt = uuid::Uuid::new_v4();
-        let name = format!("{prefix}{}-{}", base.base.id.simple(), attempt.simple());
+        let name = format!("{STORE_PREFIX}{}-{}", base.base.id.simple(), attempt.simple());
         let directory = root.join(&name);
         let store = settings.store.open(&directory)?;
         Ok(Import {
@@ -159,20 +135,6 @@ impl Import {
 
     pub fn base(&self) -> &ImportedBase {
         &self.base
-    }
-
-    /// Checks that a copy of a peer's store leaves the last tenth of the disk free, which is reserved for the log.
-    ///
-    /// # Errors
-    /// The last tenth is already in use.
-    pub fn check_room(&self) -> Result<(), DerivedError> {
-        let room = RealDisk.room(&self.root);
-        if self.base.copied.is_some() && room.is_some_and(|room| room.is_short()) {
-            return Err(DerivedError::Import(
-                "the disk has no room for a copy of a peer's pages".to_owned(),
-            ));
-        }
-        Ok(())
     }
 
     /// Adds items to the import.
@@ -287,11 +249,6 @@ impl Import {
             .put(Space::Pages, &key.to_bytes(), self.base.begin(), stored);
     }
 
-    /// Adds a page that the peer cannot build either, so that it does not read as zeros.
-    pub fn add_unbuildable(&mut self, key: &PageKey, why: String) {
-        self.put_page(key, StoredPage::Unbuildable(why).to_bytes());
-    }
-
     fn add_wal_prefix(&mut self, lsn: Lsn, wal: &Bytes) -> Result<(), DerivedError> {
         let end = lsn + wal.len() as u64;
         if end > self.base.begin() {
@@ -325,10 +282,7 @@ impl Import {
         }
         let applied = Mark {
             lsn: self.base.begin(),
-            last_record_start: self
-                .base
-                .copied
-                .map_or(control.last_checkpoint(), |copied| copied.last_record_start),
+            last_record_start: control.last_checkpoint(),
             checkpoint: control.checkpoint_state(),
         };
         self.put(&MetaKey::Volume(VolumeItem::Base), self.base.to_bytes().into());
@@ -344,7 +298,11 @@ impl Import {
     }
 }
 
-fn sync_directory(path: &Path) -> Result<(), DerivedError> {
+/// Makes the entries of a directory durable.
+///
+/// # Errors
+/// The disk fails.
+pub fn sync_directory(path: &Path) -> Result<(), DerivedError> {
     fs::File::open(path)
         .and_then(|directory| directory.sync_all())
         .map_err(|error| io_error("syncing", path, &error))

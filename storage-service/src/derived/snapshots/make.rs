@@ -23,6 +23,18 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Checks that a log that begins at `log_begin` continues the snapshot.
+    pub(super) fn check_log(&self, log_begin: Lsn) -> Result<(), DerivedError> {
+        if self.log_from < log_begin {
+            let why = format!(
+                "the pages need the log from {}, but it begins at {log_begin}",
+                self.log_from
+            );
+            return Err(DerivedError::NoSnapshot(why));
+        }
+        Ok(())
+    }
+
     /// Reads the place from a store.
     pub(super) fn of(view: &dyn StoreView) -> Result<Snapshot, DerivedError> {
         let (base, state) = recover(view)?;

@@ -2,7 +2,31 @@
 //!
 //! A snapshot holds what a crash at that moment could have left, so it is opened like a store after a restart. It keeps
 //! blocks on the disk, but never holds coalescing back.
+//!
+//! * `make`: a snapshot, and the log that it needs
+//! * `listing`: its files, as a peer learns of them
+//! * `lend`: snapshots that are kept while peers copy them
+//! * `receive`: the copy of a peer's snapshot, which becomes the page store
 
+mod lend;
+mod listing;
 mod make;
+mod receive;
 
+use std::path::Path;
+use std::{fs, io};
+
+pub(super) use lend::LentSnapshots;
+pub use lend::{LentSnapshot, MAX_SNAPSHOTS};
+pub use listing::{ListedFile, SnapshotListing};
 pub use make::Snapshot;
+pub use receive::{CopyProgress, IncomingSnapshot};
+
+/// Removes a directory if it exists. A failure only costs space, so it is logged.
+fn remove_directory(directory: &Path) {
+    if let Err(error) = fs::remove_dir_all(directory)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "could not remove {}", directory.display());
+    }
+}

@@ -1,7 +1,7 @@
-//! The task that closes idle segments, and frees unassigned and retired ones.
+//! The task that closes idle segments, opens them when their scrub is due, and frees unassigned and retired ones.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 
@@ -10,12 +10,16 @@ use crate::node::NoAnswer;
 
 /// How often to check the segments.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// How many segments may be open only because of their scrub.
+const OPEN_FOR_SCRUB: usize = 2;
 
 impl Segments {
     /// Runs until the task is aborted.
     pub(in crate::node) async fn sweep(self: Arc<Self>) {
+        let mut scrubbed = Vec::new();
         loop {
             tokio::time::sleep(INTERVAL).await;
+            self.open_for_scrub(&mut scrubbed).await;
             for entry in self.entries() {
                 let segment = entry.segment;
                 if let Err(problem) = self.sweep_segment(entry).await {
@@ -33,6 +37,26 @@ impl Segments {
             if let Err(error) = spawn_blocking(free).await {
                 tracing::error!(node = %self.config.name, "freeing retired segments has failed: {error}");
             }
+        }
+    }
+
+    /// Opens a closed segment whose scrub is due. `opened` has those that were opened for this reason, and when.
+    async fn open_for_scrub(self: &Arc<Self>, opened: &mut Vec<(Arc<Entry>, Instant)>) {
+        opened.retain(|(entry, since)| match entry.condition() {
+            Condition::Open(open) => open.derived.is_scrubbing() || since.elapsed() < self.config.close_after,
+            _ => false,
+        });
+        let is_due = |entry: &Arc<Entry>| match entry.condition() {
+            Condition::Closed(closed) => {
+                closed.meta.base.is_some() && closed.scrub.is_due(self.config.derived.scrub_period)
+            }
+            _ => false,
+        };
+        if opened.len() < OPEN_FOR_SCRUB
+            && let Some(entry) = self.entries().into_iter().find(is_due)
+            && self.open(Arc::clone(&entry)).await.is_ok()
+        {
+            opened.push((entry, Instant::now()));
         }
     }
 

@@ -22,22 +22,22 @@ pub struct Six {
     scratch: tempfile::TempDir,
     nodes: Vec<Option<Node>>,
     pub addresses: Vec<String>,
-    keeps_little_log: bool,
+    configure: fn(&mut NodeConfig),
 }
 
 impl Six {
     pub async fn start() -> Six {
-        Six::start_with(false).await
+        Six::start_with(|_| {}).await
     }
 
     /// Starts nodes that turn log into pages soon, and keep no log that nothing needs.
     pub async fn start_with_little_log() -> Six {
-        Six::start_with(true).await
+        Six::start_with(keep_little_log).await
     }
 
-    async fn start_with(keeps_little_log: bool) -> Six {
+    pub async fn start_with(configure: fn(&mut NodeConfig)) -> Six {
         let mut six = Six {
-            keeps_little_log,
+            configure,
             scratch: tempfile::tempdir().unwrap(),
             nodes: (0..6).map(|_| None).collect(),
             addresses: vec!["127.0.0.1:0".to_owned(); 6],
@@ -56,11 +56,7 @@ impl Six {
         let mut config = NodeConfig::new(&name, &zone, self.addresses[index].clone(), data);
         config.lease = Duration::from_millis(500);
         config.gossip_interval = Duration::from_millis(100);
-        if self.keeps_little_log {
-            config.log.file_bytes = 1 << 20;
-            config.log.retention_bytes = 0;
-            config.derived.idle_before_round = Duration::from_millis(200);
-        }
+        (self.configure)(&mut config);
         let node = Node::start(config).await.unwrap();
         self.addresses[index] = node.address().to_string();
         self.nodes[index] = Some(node);
@@ -79,6 +75,10 @@ impl Six {
         let mut view = self.segment(index).subscribe();
         let has_log = tokio::time::timeout(Duration::from_secs(15), view.wait_for(|view| view.scl >= end));
         has_log.await.expect("the node gets the log").unwrap();
+    }
+
+    pub fn directory(&self, index: usize) -> PathBuf {
+        self.scratch.path().join(format!("node-{index}"))
     }
 
     fn copy(&self, from: String, to: String) {
@@ -136,6 +136,12 @@ impl Six {
         create_volume(&config, FACTS.system_identifier, None, &silently)
             .await
             .unwrap();
+        self.import_into_created().await
+    }
+
+    /// Imports a base into the nodes that run, and starts a writer.
+    pub async fn import_into_created(&self) -> Writer {
+        let config = self.config();
         let taken = take_volume(&config, request(1), &silently).await.unwrap();
         let Taken::Empty(empty) = taken else {
             panic!("a new volume is empty")
@@ -153,6 +159,12 @@ impl Six {
         let imported = import_base(&config, *empty, source, &silently).await.unwrap();
         Writer::new(&imported.ready, &config)
     }
+}
+
+pub fn keep_little_log(config: &mut NodeConfig) {
+    config.log.file_bytes = 1 << 20;
+    config.log.retention_bytes = 0;
+    config.derived.idle_before_round = Duration::from_millis(200);
 }
 
 /// Ignores messages about progress.
@@ -212,7 +224,12 @@ impl Writer {
 
     /// Writes one record. Returns its end.
     pub fn write(&mut self, block: u32) -> Lsn {
-        let record = self.wal.heap_insert(main_fork(16384), block, 1, &[1; 200]);
+        self.write_row(block, &[1; 200])
+    }
+
+    /// Writes one record that makes `row` the content of a page. Returns its end.
+    pub fn write_row(&mut self, block: u32, row: &[u8]) -> Lsn {
+        let record = self.wal.heap_insert(main_fork(16384), block, 1, row);
         self.append(record)
     }
 

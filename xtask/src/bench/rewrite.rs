@@ -1,0 +1,109 @@
+//! The disk space of a page store after five times its pages were rewritten, compared with that right after the import.
+//!
+//! Each round changes another random half of the pages, so that no file of the store becomes garbage as a whole. The
+//! table keeps its size. The log is left out, because its size is a setting.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use deployment::{ShutdownMode, capture};
+
+use super::figure::Figures;
+use super::kernel::{first_number, require_free};
+use super::psql::{number, psql};
+use super::setup::{Bench, Rig};
+use crate::report;
+
+const ROUNDS: u32 = 10;
+/// Rows of about 1 kB, which leave room in their page for another version of one of them.
+const ROWS_PER_PAGE: u32 = 6;
+const PAGES_PER_MB: u32 = 128;
+/// Peak disk space for each byte of the table: the server, and six nodes.
+const DISK_SHARE: f64 = 16.0;
+const PATIENCE: Duration = Duration::from_secs(1800);
+/// A store whose size has not changed for this long has ended its compaction.
+const SETTLED_AFTER: Duration = Duration::from_secs(5);
+
+pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    let megabytes = bench.options.rewrite_mb;
+    require_free(&bench.root, 2.0 + DISK_SHARE * f64::from(megabytes) / 1e3)?;
+    let update = format!("UPDATE t SET n = n + 1 WHERE id % {ROWS_PER_PAGE} = 0");
+    let rig = bench.adopted("rewrite", |rig| {
+        rig.server.start()?;
+        let rows = megabytes * PAGES_PER_MB * ROWS_PER_PAGE;
+        let create = format!(
+            "CREATE TABLE t WITH (fillfactor = 85, autovacuum_enabled = off) AS SELECT id, 0 AS n, \
+             (SELECT string_agg(md5(id || '.' || part), '') FROM generate_series(1, 32) part) AS text \
+             FROM generate_series(1, {rows}) id"
+        );
+        psql(&rig.server, &create)?;
+        psql(&rig.server, &update)?;
+        rig.server.stop(ShutdownMode::Fast)
+    })?;
+    rig.server.start()?;
+    let live = megabytes_without(&rig, &["log", "*.jnl"])?;
+    let mut largest: f64 = 0.0;
+    for round in 1..=ROUNDS {
+        psql(&rig.server, &format!("{update} AND random() < 0.5"))?;
+        wait_until_applied(&rig)?;
+        let size = settled_megabytes(&rig)?;
+        report::detail(&format!(
+            "round {round}: {size:.0} MB, of which {live:.0} MB are live"
+        ));
+        largest = largest.max(size);
+    }
+    figures.compare("rewrite_store", settled_megabytes(&rig)?, live, "MB")?;
+    figures.compare("rewrite_store_largest", largest, live, "MB")?;
+    figures.compare(
+        "rewrite_store_with_journal",
+        megabytes_without(&rig, &["log"])?,
+        live,
+        "MB",
+    )
+}
+
+/// Returns the disk space of the first node, apart from files and directories with these names.
+fn megabytes_without(rig: &Rig, patterns: &[&str]) -> Result<f64> {
+    let mut du = Command::new("du");
+    du.args(["--summarize", "--block-size=1"])
+        .args(patterns.iter().map(|pattern| format!("--exclude={pattern}")));
+    du.arg(rig.nodes[0].data());
+    // It fails if a file is removed just then.
+    Ok(first_number(&mut du).or_else(|_| first_number(&mut du))? / 1e6)
+}
+
+fn settled_megabytes(rig: &Rig) -> Result<f64> {
+    let mut before = 0.0;
+    loop {
+        let size = megabytes_without(rig, &["log", "*.jnl"])?;
+        if (size - before).abs() < 1.0 {
+            return Ok(size);
+        }
+        before = size;
+        std::thread::sleep(SETTLED_AFTER);
+    }
+}
+
+/// Waits until the first node has made pages of everything that is written.
+fn wait_until_applied(rig: &Rig) -> Result<()> {
+    let written = number(&rig.server, "SELECT pg_current_wal_flush_lsn() - '0/0'")?;
+    let mut status = rig.server.account.command(rig.server.binaries.quorumctl());
+    status.args(["--nodes", &rig.nodes[0].address(), "--json", "node", "status"]);
+    let begun = Instant::now();
+    loop {
+        let nodes: serde_json::Value = serde_json::from_str(&capture(&mut status)?)?;
+        if nodes[0]["applied_lsn"]
+            .as_f64()
+            .context("the status has no applied_lsn")?
+            >= written
+        {
+            return Ok(());
+        }
+        ensure!(
+            begun.elapsed() < PATIENCE,
+            "the node does not turn its log into pages"
+        );
+        std::thread::sleep(Duration::from_secs(1));
+    }
+}
