@@ -235,7 +235,7 @@ impl Roster {
             match (self.voter(segment), silent) {
                 (Some(status), _) => Testimony::Holder(status.holder.as_ref()),
                 (None, SilentSegments::MayHaveStarted) => Testimony::Silent,
-                (None, SilentSegments::Ignored) => Testimony::Holder(None),
+                (None, SilentSegments::Ignored) => Testimony::Ignored,
             }
         })
     }

@@ -21,6 +21,9 @@ pub fn number_to_pass(promised: impl Iterator<Item = u64> + Clone) -> u64 {
 pub enum Testimony<'a> {
     /// The segment does not answer, or its answer does not count.
     Silent,
+    /// The segment is silent, and is assumed to have started no other owner's epoch.
+    Ignored,
+    /// `None` if no compute has started an epoch on it. It may have replaced a witness, so it counts like a silent one.
     Holder(Option<&'a Holder>),
 }
 
@@ -46,15 +49,16 @@ pub fn tenure<'a>(
         {
             Some(holder)
         }
-        Testimony::Holder(_) | Testimony::Silent => None,
+        Testimony::Holder(_) | Testimony::Silent | Testimony::Ignored => None,
     };
     let latest = quorum
         .members()
         .into_iter()
         .filter_map(later)
         .max_by_key(|holder| holder.epoch);
-    let may_have_started =
-        |segment| later(segment).is_some() || matches!(testimony(segment), Testimony::Silent);
+    let may_have_started = |segment| {
+        later(segment).is_some() || matches!(testimony(segment), Testimony::Silent | Testimony::Holder(None))
+    };
     match latest {
         Some(holder) if quorum.is_write_quorum(may_have_started) => Tenure::Superseded(holder.clone()),
         latest => Tenure::Unbroken {
@@ -88,7 +92,7 @@ mod tests {
     }
 
     /// For each segment, `m` means that this compute started the last epoch there, `o` that the other one did, and `.`
-    /// that the segment is silent.
+    /// that the segment is silent. `n` is a new segment on which neither did.
     fn judge(segments: &str) -> Tenure {
         let (mine, other) = (holder(1, 5), holder(2, 6));
         let quorum = QuorumSet::new((0..6).map(|index| SegmentId(Uuid::from_u128(index))));
@@ -96,6 +100,7 @@ mod tests {
             match segments.as_bytes()[segment.0.as_u128() as usize] {
                 b'm' => Testimony::Holder(Some(&mine)),
                 b'o' => Testimony::Holder(Some(&other)),
+                b'n' => Testimony::Holder(None),
                 _ => Testimony::Silent,
             }
         })
@@ -118,6 +123,13 @@ mod tests {
                 "{superseded}"
             );
         }
+    }
+
+    #[test]
+    fn a_new_segment_may_have_replaced_a_witness() {
+        assert_eq!(judge("ooonnn"), Tenure::Superseded(holder(2, 6)));
+        assert_eq!(judge("oonmmm"), Tenure::Unbroken { until: 6 });
+        assert_eq!(judge("mmnnnn"), Tenure::Unbroken { until: 5 });
     }
 
     #[test]
