@@ -21,6 +21,15 @@ pub struct PeerReport {
 }
 
 impl PeerReport {
+    /// Returns the LSN from which the peer needs the log with `history`. That is below its SCL if it has missed a Start
+    /// that will cut its log.
+    pub fn needs_log_from(&self, history: &History) -> Lsn {
+        match self.history.common_end(history) {
+            Lsn::INVALID => self.scl,
+            common_end => self.scl.min(common_end),
+        }
+    }
+
     pub fn progress(&self) -> Progress {
         Progress {
             epoch: self.history.last().map_or(Epoch::NONE, |entry| entry.epoch),

@@ -101,13 +101,14 @@ impl Segment {
         }
     }
 
-    /// Returns the lowest SCL of the other members that this log can still complete. A member that has not reported
+    /// Returns the lowest need of the other members that this log can still complete. A member that has not reported
     /// since this process started may need all of it.
     fn needed_by_members(&self) -> Lsn {
         let Some(membership) = self.membership() else {
             return Lsn::INVALID;
         };
         let begin = self.log.begin();
+        let history = self.with_machine(|machine| machine.meta().history.clone());
         let offered = self.needed_by_offers(&membership);
         let peers = self.peers.lock();
         let others = membership.members.iter().map(|member| member.segment);
@@ -118,8 +119,8 @@ impl Segment {
                     return Some(Lsn::INVALID);
                 };
                 // A member without a base needs only what was offered to it.
-                let scl = peer.report.scl;
-                (scl.is_valid() && scl >= begin).then_some(scl)
+                let from = peer.report.needs_log_from(&history);
+                (from.is_valid() && from >= begin).then_some(from)
             });
         needed_from.fold(offered, Lsn::min)
     }
