@@ -12,18 +12,20 @@ use clap::Args;
 use deployment::Binaries;
 
 use self::beside_others::BesideOthers;
-use self::suites::Suite;
+use self::suites::{Seeds, Suite};
 use self::tally::Tally;
 use crate::{report, setup};
 
 #[derive(Args)]
 pub struct TestOptions {
     /// Run only these suites [default: all but `extensions`]: fmt, clippy, deny, unit, or a system suite, a file in
-    /// tests/tests.
+    /// tests/tests. `model` and `sim` are parts of `unit`, and print their figures when they are named.
     suites: Vec<String>,
     /// Run the system suites at full length: every round, every subset.
     #[arg(long)]
     full: bool,
+    #[command(flatten)]
+    seeds: Seeds,
     /// List the suites and exit.
     #[arg(long)]
     list: bool,
@@ -34,7 +36,7 @@ pub struct TestOptions {
 /// # Errors
 /// An unknown suite, or a machine that cannot be set up. Failing tests are reported by the exit code, not as an error.
 pub fn test(options: &TestOptions) -> Result<ExitCode> {
-    let all = suites::all()?;
+    let all = suites::all(options.seeds)?;
     if options.list {
         for suite in &all {
             println!("{}", suite.name());
@@ -42,6 +44,10 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let mut chosen = choose(all, &options.suites)?;
+    if options.seeds != Seeds::default() && !chosen.iter().any(|suite| matches!(suite, Suite::Simulation(_)))
+    {
+        bail!("cannot use --seeds or --seed without the suite sim");
+    }
     setup::install_packages()?;
     let patient = match chosen.len() {
         1 => None,

@@ -5,11 +5,23 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
+use clap::Args;
 use deployment::workspace_root;
 
 use super::tally::{Tally, TestOutput};
 use crate::report;
 use crate::setup::cargo;
+
+/// The seeds of the simulation.
+#[derive(Args, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Seeds {
+    /// Run the suite `sim` with this many seeds [default: 1000, or 100000 with --full].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    seeds: Option<u32>,
+    /// Replay this seed in the suite `sim`.
+    #[arg(long, conflicts_with = "seeds")]
+    seed: Option<u32>,
+}
 
 /// One named part of the tests.
 #[derive(Clone)]
@@ -27,6 +39,10 @@ pub enum Suite {
     },
     /// Tests of the crates, without servers.
     Unit,
+    /// The model of the protocol, with its figures. It is also part of `Unit`.
+    Model,
+    /// The simulation of the protocol, with its figures. It is also part of `Unit`.
+    Simulation(Seeds),
     /// A file or directory in tests/tests: real servers and nodes, one test at a time.
     System { name: String },
 }
@@ -41,7 +57,7 @@ const PATIENT_PORT_BASE: &str = "18000";
 const NEED_POSTGRES_SOURCE: [&str; 3] = ["recovery", "redo", "regress"];
 
 /// Returns all suites in the order in which they run, the quick ones first.
-pub fn all() -> Result<Vec<Suite>> {
+pub fn all(seeds: Seeds) -> Result<Vec<Suite>> {
     let mut suites = vec![
         Suite::Check {
             name: "fmt",
@@ -65,6 +81,8 @@ pub fn all() -> Result<Vec<Suite>> {
             ],
         },
         Suite::Unit,
+        Suite::Model,
+        Suite::Simulation(seeds),
     ];
     let directory = workspace_root().join("tests/tests");
     let entries = fs::read_dir(&directory).with_context(|| format!("read {}", directory.display()))?;
@@ -86,13 +104,15 @@ impl Suite {
         match self {
             Suite::Check { name, .. } | Suite::Optional { name, .. } => name,
             Suite::Unit => "unit",
+            Suite::Model => "model",
+            Suite::Simulation(_) => "sim",
             Suite::System { name } => name,
         }
     }
 
     /// Whether the suite runs when none is named.
     pub fn is_usual(&self) -> bool {
-        !ON_REQUEST.contains(&self.name())
+        !matches!(self, Suite::Model | Suite::Simulation(_)) && !ON_REQUEST.contains(&self.name())
     }
 
     /// Whether the suite needs third-party extensions.
@@ -151,6 +171,22 @@ impl Suite {
                 let arguments = ["test", "--release", "--workspace", "--exclude", "pg-quorum-tests"];
                 count_tests("unit", &mut cargo(&arguments), print)
             }
+            Suite::Model => count_tests(self.name(), &mut protocol_test("model", full), print),
+            Suite::Simulation(Seeds { seeds, seed }) => {
+                let mut command = protocol_test("simulation", full);
+                if let Some(seeds) = seeds {
+                    // The simulation of succession takes several times as long for each seed.
+                    command
+                        .env("PG_QUORUM_TEST_SEEDS", seeds.to_string())
+                        .arg("--skip=succession::");
+                }
+                if let Some(seed) = seed {
+                    command
+                        .env("PG_QUORUM_TEST_SEED", seed.to_string())
+                        .arg("with_any_seed");
+                }
+                count_tests(self.name(), &mut command, print)
+            }
             Suite::System { name } => {
                 let mut command = system_test(name, &["--", "--test-threads=1", "--nocapture"]);
                 if full {
@@ -170,6 +206,16 @@ impl Suite {
 fn system_test(name: &str, arguments: &[&str]) -> Command {
     let mut command = cargo(&["test", "--release", "--workspace", "--test", name]);
     command.args(arguments);
+    command
+}
+
+/// A cargo command for one test of `crates/quorum`, which builds quickly without the rest of the workspace.
+fn protocol_test(name: &str, full: bool) -> Command {
+    let mut command = cargo(&["test", "--release", "--package", "quorum", "--test", name]);
+    command.args(["--", "--test-threads=1", "--nocapture"]);
+    if full {
+        command.env("PG_QUORUM_TEST_FULL", "1");
+    }
     command
 }
 

@@ -1,60 +1,64 @@
-//! A simulation of the whole protocol, driven by a seed: six segments with a model of the hot log, writers that take
-//! the volume from each other and writers that keep it, lost, late and repeated messages, wrong numbers, and crashes
-//! between any two steps.
+//! A deterministic simulation of the whole protocol. docs/verification.md says what it covers.
 //!
-//! It checks all the time that nothing that was acknowledged is ever lost, that two writers never acknowledge different
-//! logs, that a segment holds exactly its writer's log, and that no protocol error occurs.
+//! The decisions are the product's: `SegmentMachine`, `Takeover`, `Watermarks`, `Planner`. Disks, clocks, the network and
+//! the code that drives them are simulated, and a seed determines everything. `PG_QUORUM_TEST_TRACE=1` prints each event.
 
-mod node;
+mod changes;
+mod checkers;
+mod faults;
+mod healing;
+mod log;
+mod mutations;
+mod network;
+mod oracle;
+mod peers;
 mod random;
+mod requests;
+mod seeds;
+mod segment;
 mod succession;
+mod takeover;
+mod volume;
 mod world;
+mod writer;
 
-use world::{Stats, World};
+use seeds::{for_each_seed, seeds};
+use world::{Counts, World};
 
-/// Number of seeds in a normal test run. `PG_QUORUM_TEST_FULL` runs more.
-const SEEDS: u64 = 300;
-const SEEDS_FULL: u64 = 20_000;
-const STEPS: u32 = 6000;
+/// A simulation in which these are rare proves little.
+const EXPECTED: [&str; 13] = [
+    "changes finished",
+    "changes of two members",
+    "changes reverted",
+    "commits durable after their timeout",
+    "logs cut",
+    "logs trimmed",
+    "newer memberships in promises",
+    "renewals",
+    "restarts with a torn tail",
+    "segments lost",
+    "segments retired",
+    "snapshots copied",
+    "takeovers during a change",
+];
 
-fn run(seed: u64) -> Stats {
-    let mut world = World::new(seed);
-    world.add_writer();
-    for _ in 0..STEPS {
-        world.step();
+#[test]
+fn with_any_seed_nothing_acknowledged_is_lost_and_the_volume_heals() {
+    let runs = for_each_seed(seeds(1000, 100_000), |seed| World::new(seed, None).run());
+    let mut total = Counts::new();
+    for (what, count) in runs.iter().flatten() {
+        *total.entry(what).or_default() += count;
     }
-    world.stats
-}
-
-/// Runs a simulation with each seed, and returns the results.
-fn for_each_seed<T>(run: fn(u64) -> T) -> Vec<T> {
-    let given = std::env::var("PG_QUORUM_TEST_SEED").ok();
-    let is_full =
-        std::env::var_os("PG_QUORUM_TEST_FULL").is_some_and(|value| value != "0" && !value.is_empty());
-    let seeds = match given.map(|seed| seed.parse().expect("PG_QUORUM_TEST_SEED is a number")) {
-        Some(seed) => seed..seed + 1,
-        None => 1..1 + if is_full { SEEDS_FULL } else { SEEDS },
-    };
-    let mut results = Vec::new();
-    for seed in seeds {
-        let outcome = std::panic::catch_unwind(|| run(seed));
-        results.push(outcome.unwrap_or_else(|_| {
-            panic!(
-                "seed {seed} fails; to replay it: \
-                 PG_QUORUM_TEST_SEED={seed} cargo test --release -p quorum --test simulation"
-            )
-        }));
+    println!("{} seeds, no violation: {total:#?}", runs.len());
+    for what in EXPECTED {
+        assert!(
+            total.get(what).copied().unwrap_or(0) >= runs.len() as u64 / 100,
+            "too few {what}"
+        );
     }
-    results
 }
 
 #[test]
-fn nothing_that_was_acknowledged_is_lost() {
-    let mut total = Stats::default();
-    for stats in for_each_seed(run) {
-        total.add(stats);
-    }
-    println!("{total:?}");
-    // A simulation in which nothing happens proves nothing.
-    assert!(total.held > 0 && total.acknowledged > 0 && total.renewed > 0);
+fn a_seed_determines_the_whole_run() {
+    assert_eq!(World::new(7, None).run(), World::new(7, None).run());
 }

@@ -21,4 +21,16 @@ impl Random {
     pub fn chance(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
+
+    /// Picks one of the choices, with a probability in proportion to its weight. `None` if nothing has any weight.
+    pub fn weighted<T: Copy>(&mut self, choices: &[T], weight: impl Fn(&T) -> usize) -> Option<T> {
+        let mut rest = self.below(choices.iter().map(&weight).sum());
+        for choice in choices {
+            match rest.checked_sub(weight(choice)) {
+                Some(less) => rest = less,
+                None => return Some(*choice),
+            }
+        }
+        None
+    }
 }

@@ -16,6 +16,7 @@ use types::{
 use uuid::Uuid;
 
 use crate::random::Random;
+use crate::seeds::{for_each_seed, seeds};
 
 const NODES: usize = 6;
 /// Times are milliseconds.
@@ -342,8 +343,8 @@ impl World {
 }
 
 #[test]
-fn succession_has_one_taker_and_ends_with_one_writer() {
-    let takeovers = crate::for_each_seed(|seed| {
+fn with_any_seed_succession_has_one_taker_and_ends_with_one_writer() {
+    let takeovers = for_each_seed(seeds(300, 20_000), |seed| {
         let mut world = World::new(seed, &[(1, 5), (1, 5), (2, 5), (1, 9)]);
         for _ in 0..20 {
             world.cause_fault();

@@ -1,0 +1,62 @@
+//! Shows that the checkers can fail: the driver breaks one rule at a time. The product's code stays as it is.
+
+use crate::seeds::try_seed;
+use crate::world::World;
+
+const MAX_SEEDS: u64 = 1000;
+
+/// A rule that a mutation removes. docs/verification.md states each one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rule {
+    PromiseIsPersisted,
+    PromiseAcrossMemberships,
+    HighestMembership,
+    StartCuts,
+    SyncBeforeAnswer,
+    MembershipIsPersisted,
+    CountInEachSet,
+    PersistBeforeNextChange,
+    PagesBeforeLeaving,
+    PersistBeforeRetiring,
+    OnlyHolderRetires,
+    ApplyOnlyDurable,
+    SnapshotReachesLog,
+    KeepLogForMembers,
+}
+
+const RULES: &[Rule] = &[
+    Rule::PromiseIsPersisted,
+    Rule::PromiseAcrossMemberships,
+    Rule::HighestMembership,
+    Rule::StartCuts,
+    Rule::SyncBeforeAnswer,
+    Rule::MembershipIsPersisted,
+    Rule::CountInEachSet,
+    Rule::PersistBeforeNextChange,
+    Rule::PagesBeforeLeaving,
+    Rule::PersistBeforeRetiring,
+    Rule::OnlyHolderRetires,
+    Rule::ApplyOnlyDurable,
+    Rule::SnapshotReachesLog,
+    Rule::KeepLogForMembers,
+];
+
+#[test]
+fn every_removed_rule_is_found() {
+    let mut missed = Vec::new();
+    println!("\n| without | checker | seeds |");
+    for &rule in RULES {
+        let fail = |seed| Some((seed, try_seed(|| World::new(seed, Some(rule)).run()).err()?));
+        match (1..=MAX_SEEDS).find_map(fail) {
+            Some((seed, violation)) => {
+                println!("| {rule:?} | {} | {seed} |", violation.checker);
+                assert!(
+                    try_seed(|| World::new(seed, None).run()).is_ok(),
+                    "seed {seed} also fails with all rules"
+                );
+            }
+            None => missed.push(rule),
+        }
+    }
+    assert_eq!(missed, []);
+}
