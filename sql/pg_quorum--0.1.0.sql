@@ -21,6 +21,11 @@ CREATE FUNCTION segment_states(
     OUT append_p99_us bigint, OUT pages_served bigint) RETURNS SETOF record
   LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'segment_states_wrapper';
 
+CREATE FUNCTION healing_states(
+    OUT node text, OUT segment text, OUT way text, OUT state text, OUT copied_bytes bigint, OUT total_bytes bigint,
+    OUT activity text) RETURNS SETOF record
+  LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'healing_states_wrapper';
+
 CREATE FUNCTION replica_states(
     OUT name text, OUT state text, OUT read_point pg_lsn, OUT lag_bytes bigint, OUT lag_ms double precision,
     OUT holds integer, OUT priority integer, OUT host text, OUT port integer, OUT compute text) RETURNS SETOF record
@@ -65,6 +70,11 @@ CREATE VIEW segments AS
          s.pages_served, s.address, s.segment, s.message
     FROM segment_states() s;
 COMMENT ON VIEW segments IS 'the six segments of the volume, as this server sees them';
+
+CREATE VIEW healing AS
+  SELECT h.node, h.segment, h.way, h.state, h.copied_bytes, h.total_bytes, h.activity
+    FROM healing_states() h;
+COMMENT ON VIEW healing IS 'on the writer, the segments that leave, join, do not vote or have no pages; empty if all is well';
 
 CREATE VIEW replicas AS
   SELECT r.name, r.state, r.read_point, r.lag_bytes, r.lag_ms, r.holds, r.priority, r.host, r.port, r.compute
@@ -121,7 +131,7 @@ COMMENT ON VIEW latency IS 'waits since the server''s start; bucket n of the his
 -- Everyone may call prewarm, which checks the privilege to read the relation.
 REVOKE ALL ON ALL FUNCTIONS IN SCHEMA @extschema@ FROM PUBLIC;
 GRANT USAGE ON SCHEMA @extschema@ TO PUBLIC;
-GRANT EXECUTE ON FUNCTION volume_state(), segment_states(), replica_states(), counters(), latencies(), cache_state() TO pg_monitor;
+GRANT EXECUTE ON FUNCTION volume_state(), segment_states(), healing_states(), replica_states(), counters(), latencies(), cache_state() TO pg_monitor;
 GRANT EXECUTE ON FUNCTION durable_lsn(), wait_for_lsn(pg_lsn, interval) TO PUBLIC;
 GRANT EXECUTE ON FUNCTION prewarm(regclass, text, bigint, bigint) TO PUBLIC;
-GRANT SELECT ON volume, segments, replicas, stat, cache, latency TO pg_monitor;
+GRANT SELECT ON volume, segments, healing, replicas, stat, cache, latency TO pg_monitor;

@@ -27,6 +27,7 @@ static TLS_CERT_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>
 static TLS_KEY_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static TOKEN_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static SHUTDOWN_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(30);
+static REPLACE_AFTER_S: GucSetting<i32> = GucSetting::<i32>::new(600);
 static ATTACH_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(60);
 static MAX_UNSHIPPED_MB: GucSetting<i32> = GucSetting::<i32>::new(256);
 static MAX_UNINDEXED_MB: GucSetting<i32> = GucSetting::<i32>::new(32);
@@ -141,6 +142,16 @@ pub fn define() {
         &TOKEN_FILE,
         GucContext::Postmaster,
         GucFlags::default(),
+    );
+    GucRegistry::define_int_guc(
+        c"pg_quorum.replace_after",
+        c"How long a storage node may be unavailable before its segment is replaced on a spare node.",
+        c"A segment that is lost or damaged is replaced without this wait. With -1, segments are replaced only on request.",
+        &REPLACE_AFTER_S,
+        -1,
+        i32::MAX,
+        GucContext::Sighup,
+        GucFlags::UNIT_S,
     );
     GucRegistry::define_int_guc(
         c"pg_quorum.shutdown_timeout",
@@ -306,6 +317,11 @@ pub fn token_file() -> Option<PathBuf> {
 
 fn file(setting: &GucSetting<Option<CString>>) -> Option<PathBuf> {
     Some(PathBuf::from(text(setting))).filter(|path| !path.as_os_str().is_empty())
+}
+
+/// Returns how long a member may be unavailable. `None`: members are replaced only on request.
+pub fn replace_after() -> Option<Duration> {
+    u64::try_from(REPLACE_AFTER_S.get()).ok().map(Duration::from_secs)
 }
 
 pub fn shutdown_timeout() -> Duration {

@@ -116,6 +116,37 @@ fn segment_states() -> TableIterator<
 
 #[pg_extern]
 #[allow(clippy::type_complexity)] // a row of named columns
+fn healing_states() -> TableIterator<
+    'static,
+    (
+        name!(node, String),
+        name!(segment, String),
+        name!(way, String),
+        name!(state, String),
+        name!(copied_bytes, Option<i64>),
+        name!(total_bytes, Option<i64>),
+        name!(activity, String),
+    ),
+> {
+    let segments = &shared::state().segments;
+    let activity = segments.healing.get();
+    let mut reports = segments.reports();
+    reports.retain(|report| !activity.is_empty() && report.needs_healing());
+    TableIterator::new(reports.into_iter().map(move |report| {
+        (
+            report.node,
+            report.segment,
+            report.way,
+            report.state,
+            report.copy.map(|copy| copy.copied_bytes.cast_signed()),
+            report.copy.map(|copy| copy.total_bytes.cast_signed()),
+            activity.clone(),
+        )
+    }))
+}
+
+#[pg_extern]
+#[allow(clippy::type_complexity)] // a row of named columns
 fn replica_states() -> TableIterator<
     'static,
     (

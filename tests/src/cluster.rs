@@ -375,6 +375,50 @@ impl Cluster {
         self.processes[index] = Some(child);
     }
 
+    /// Starts one more node in a zone, and returns its index. Servers that exist do not know of it until
+    /// [`Cluster::announce_nodes`].
+    ///
+    /// # Panics
+    /// If the node does not start.
+    pub fn add_node(&mut self, az: &str, flags: &[&str]) -> usize {
+        let index = self.nodes.len();
+        let name = format!(
+            "{az}-{}",
+            self.nodes.iter().filter(|node| node.az == az).count() + 1
+        );
+        self.nodes.push(NodeProcess {
+            directory: self.layout.node(&name),
+            name,
+            az: az.to_owned(),
+            port: free_ports(1),
+        });
+        self.processes.push(None);
+        let mut all_flags = self.plan.node_flags.clone();
+        all_flags.extend(flags.iter().map(ToString::to_string));
+        self.start_node_with(index, &all_flags);
+        index
+    }
+
+    /// Sets `pg_quorum.nodes` of the running server to the addresses of all nodes.
+    ///
+    /// # Panics
+    /// If the server does not answer.
+    pub fn announce_nodes(&self) {
+        let nodes = Settings::default().with("pg_quorum.nodes", self.addresses().join(","));
+        self.server.configure(&nodes).expect("write postgresql.conf");
+        sql::execute(&mut self.connect(), "SELECT pg_reload_conf()");
+    }
+
+    /// Kills a node, and starts it again with an empty directory.
+    ///
+    /// # Panics
+    /// If the node does not start.
+    pub fn wipe_node(&mut self, index: usize) {
+        self.kill_node(index);
+        std::fs::remove_dir_all(self.nodes[index].data()).expect("empty the node's directory");
+        self.start_node(index);
+    }
+
     fn signal_node(&self, index: usize, signal: Signal) {
         if let Some(child) = &self.processes[index] {
             kill(child.id(), signal);

@@ -14,6 +14,7 @@ pub mod eviction;
 pub mod fork;
 pub mod ledger;
 pub mod lone_node;
+pub mod members;
 pub mod ports;
 pub mod postgres_tests;
 pub mod replica;
@@ -28,6 +29,19 @@ use std::time::{Duration, Instant};
 /// Whether the tests run at full length.
 pub fn is_full() -> bool {
     std::env::var_os("PG_QUORUM_TEST_FULL").is_some_and(|value| value != "0" && !value.is_empty())
+}
+
+/// Returns the seed for a suite's decisions, and prints it.
+///
+/// # Panics
+/// If `PG_QUORUM_TEST_SEED` is not a number.
+pub fn seed() -> u64 {
+    let given = std::env::var("PG_QUORUM_TEST_SEED").ok();
+    let seed = given.map_or_else(rand::random, |text| {
+        text.parse().expect("PG_QUORUM_TEST_SEED is a number")
+    });
+    println!("PG_QUORUM_TEST_SEED={seed}");
+    seed
 }
 
 /// Polls until the condition holds.

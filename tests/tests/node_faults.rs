@@ -29,13 +29,17 @@ fn says(cluster: &Cluster, index: usize) -> String {
 /// acknowledged.
 #[test]
 fn a_node_with_an_empty_directory_does_not_vote() {
-    let mut cluster = Cluster::start("amnesia");
+    let mut cluster = Cluster::start_with(
+        "amnesia",
+        Plan {
+            settings: Settings::default().with("pg_quorum.replace_after", "-1"),
+            ..Plan::default()
+        },
+    );
     let mut ledger = Ledger::prepare(&cluster.server, 1);
     let load = ledger.start(&cluster.server, 4);
     load.wait_for_progress(200, Duration::from_secs(60));
-    cluster.kill_node(1);
-    fs::remove_dir_all(cluster.nodes[1].data()).expect("empty the node's directory");
-    cluster.start_node(1);
+    cluster.wipe_node(1);
     load.wait_for_progress(200, Duration::from_secs(60));
     let status = cluster.status();
     assert_eq!(status[1].state.as_deref(), Some("unassigned"), "{:?}", status[1]);

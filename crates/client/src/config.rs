@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tls::Tls;
 use token::TokenFile;
-use types::VolumeId;
+use types::{Membership, VolumeId};
 
 /// The nodes' addresses, and how to reach them.
 #[derive(Clone, Debug)]
@@ -89,6 +89,17 @@ impl ClientConfig {
             volume: None,
             transport: Transport::default(),
         })
+    }
+
+    /// Adds the addresses of the members, which may have replaced the configured nodes.
+    #[must_use]
+    pub fn with_members(mut self, membership: &Membership) -> ClientConfig {
+        for member in &membership.members {
+            if !self.nodes.contains(&member.address) {
+                self.nodes.push(member.address.clone());
+            }
+        }
+        self
     }
 }
 

@@ -7,6 +7,7 @@
 //! * [`take_volume`]: takes a volume under a new epoch and returns an [`Attachment`]
 //! * [`renew_volume`]: gets a later epoch for the writer that holds the volume
 //! * [`Appender`]: appends the log under that epoch
+//! * [`Healer`], [`Maintenance`]: replace members under that epoch
 //! * [`update_slots`]: changes the volume's replication slots under that epoch
 //! * [`PageReader`], [`compute_image`], [`read_wal`], [`control_file`]: read what storage derives from the log
 //! * [`observe_volume`], [`HeldReadPoint`], [`PositionKeeper`]: read without taking the volume
@@ -22,6 +23,7 @@ mod config;
 mod create;
 mod delete;
 mod error;
+mod heal;
 mod import;
 mod import_pace;
 mod join;
@@ -46,6 +48,9 @@ pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use create::{CreateError, create_volume};
 pub use delete::{DeleteError, Deleted, delete_volume};
 pub use error::CallError;
+pub use heal::{
+    CopyProgress, Healer, HealingEvent, HealingProgress, Maintenance, candidates, order_replacement,
+};
 pub use import::{ImportError, Imported, Source, import_base};
 pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};

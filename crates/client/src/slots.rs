@@ -75,6 +75,20 @@ pub async fn update_slots(
     })
 }
 
+/// Copies the newest slots to a write quorum of each set, under the version that they have. This may overlap with
+/// [`update_slots`]. Once a joint membership is persisted, every later save reaches both sets by itself.
+pub(crate) async fn spread_slots(attachment: &Attachment, transport: &Transport) -> Result<(), SlotsError> {
+    let segments = Segments::connect(attachment, transport)?;
+    let patience = transport.timeouts.connect + transport.timeouts.request;
+    let loaded = segments.ask(|node, context| load(node, context, patience), |_| true);
+    let wire = v1::SavedSlots::from(&SavedSlots::newest(loaded.await?));
+    let saved = segments.ask(
+        |node, context| save(node, context, wire.clone(), patience),
+        |_| true,
+    );
+    saved.await.map(drop)
+}
+
 async fn load(node: NodeClient, context: v1::Context, patience: Duration) -> Result<SavedSlots, CallError> {
     let request = v1::LoadSlotsRequest {
         context: Some(context),

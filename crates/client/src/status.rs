@@ -43,6 +43,8 @@ pub struct SegmentStatus {
     pub system_identifier: Option<u64>,
     /// A closed segment reports only its metadata and its sizes. Asking for its volume opens it.
     pub is_closed: bool,
+    /// Whether no peer's log can complete this segment's.
+    pub is_left_behind: bool,
     pub state: SegmentState,
     /// A human-readable reason for the state.
     pub message: String,
@@ -125,6 +127,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             volume_name: wire.volume_name.map(VolumeName::try_from).transpose()?,
             system_identifier: Some(wire.system_identifier).filter(|cluster| *cluster != ANY_CLUSTER),
             is_closed: wire.is_closed,
+            is_left_behind: wire.is_left_behind,
             segment: SegmentId(uuid_from_wire(&wire.segment, "the segment")?),
             volume: match wire.volume.is_empty() {
                 true => None,

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use tls::TlsFiles;
 
-use crate::commands::{compute, failover, node, pki, replica, volume, wal};
+use crate::commands::{compute, failover, heal, node, pki, replica, volume, wal};
 use crate::invocation::Invocation;
 
 /// Show and manage pg_quorum volumes, storage nodes and computes.
@@ -50,7 +50,7 @@ enum Command {
     /// List, create, show, export and delete volumes
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
-    /// Show the state of the storage nodes
+    /// Show, replace and drain storage nodes
     #[command(subcommand)]
     Node(node::NodeCommand),
     /// Copy the volume's log as WAL segment files
@@ -67,6 +67,8 @@ enum Command {
     Pki(pki::PkiCommand),
     /// Make another server the volume's writer
     Failover(failover::FailoverCommand),
+    /// Replace lost segments of volumes that have no server
+    Heal(heal::HealCommand),
 }
 
 /// Runs `quorumctl` with the command line of the process.
@@ -111,6 +113,7 @@ fn run(cli: &Cli) -> Result<bool> {
             Command::Node(command) => node::run(&context, command).await,
             Command::Compute(command) => compute::run(&context, command).await,
             Command::Replica(command) => replica::run(&context, command).await,
+            Command::Heal(command) => heal::run(&context, command).await,
             Command::Pki(command) => pki::run(&context, command),
             Command::Failover(command) => failover::run(&context, command).await,
         }

@@ -88,8 +88,9 @@ async fn open_as_writer(
     if keep == Keep::ImportedFiles {
         slots::import(&settings.pgdata, &ready.attachment, &held.config.transport).await?;
     }
+    let last_held = held.identity.last_held_epoch;
     record_ownership(settings, held.identity, &ready.attachment)?;
-    if keep == Keep::Statistics && whole_since.is_some() && whole_since == previous_epoch(&ready.attachment) {
+    if keep == Keep::Statistics && whole_since == Some(last_held) {
         // Until something is changed, the local files are whole in this epoch as well.
         let layout = Layout::new(&settings.pgdata, &ready.attachment.facts);
         warm::note_whole(&layout, ready.attachment.epoch.number, reporter);
@@ -149,16 +150,11 @@ fn what_to_keep(attachment: &Attachment, identity: &ComputeIdentity, import: Opt
     if import == Some(attachment.base) && attachment.start_lsn() == attachment.base.lsn {
         return Keep::ImportedFiles;
     }
-    match previous_epoch(attachment) {
-        Some(number) if number == identity.last_held_epoch => Keep::Statistics,
-        _ => Keep::Nothing,
+    if attachment.continues(identity.last_held_epoch) {
+        Keep::Statistics
+    } else {
+        Keep::Nothing
     }
-}
-
-/// The number of the epoch before this one.
-fn previous_epoch(attachment: &Attachment) -> Option<u64> {
-    let entry = attachment.history.entries().iter().rev().nth(1);
-    entry.map(|entry| entry.epoch.number)
 }
 
 /// Records that this directory holds the epoch, before anything in the directory is changed. The tripwire comes first,

@@ -77,6 +77,7 @@ pub struct AttachSettings {
     /// The server's port, for the owner's description.
     pub port: i32,
     pub nodes: Vec<String>,
+    pub occasion: Occasion,
     pub volume: Option<VolumeId>,
     /// Files for TLS connections to the nodes. `None`: connections are not encrypted.
     pub tls: Option<TlsFiles>,
@@ -105,6 +106,7 @@ impl AttachSettings {
             pgdata: server::data_directory(),
             port: server::port(),
             nodes: crate::settings::nodes(),
+            occasion,
             volume: crate::settings::volume(),
             tls: tls.map_err(|error| Failure::new(error.to_string()))?,
             token: crate::settings::token_file(),

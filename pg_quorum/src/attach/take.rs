@@ -9,8 +9,8 @@ use tls::{Tls, TlsError};
 use token::TokenFile;
 use types::{Base, Lsn, Owner, VolumeId};
 
-use super::AttachSettings;
 use super::report::Reporter;
+use super::{AttachSettings, Occasion};
 use crate::pg::server;
 
 /// The directory's identity, and the volume that it holds now.
@@ -105,7 +105,7 @@ pub fn client_config(
     reporter: &Reporter,
 ) -> Result<ClientConfig> {
     let token = settings.token.clone().map(TokenFile::new);
-    Ok(ClientConfig {
+    let config = ClientConfig {
         nodes: settings.nodes.clone(),
         volume: settings
             .volume
@@ -119,7 +119,15 @@ pub fn client_config(
             tls: settings.tls.clone().map(Tls::load).transpose().map_err(no_tls)?,
             token,
         },
-    })
+    };
+    // The members may have moved while this server ran. A start uses only the settings, because a copied directory must not
+    // find the nodes of its original.
+    Ok(
+        match (settings.occasion, pgdata::load_attachment(&settings.pgdata)) {
+            (Occasion::CrashRestart, Ok(Some(last))) => config.with_members(&last.membership),
+            _ => config,
+        },
+    )
 }
 
 pub fn load_identity(settings: &AttachSettings) -> Result<ComputeIdentity> {

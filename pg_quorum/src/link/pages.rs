@@ -45,10 +45,9 @@ pub fn serve(
         .build()?;
     runtime.block_on(async move {
         let wakeup = eventfd::register(wakeup)?;
-        let mut membership = attachment.borrow().membership.clone();
         let epoch = Arc::new(EpochCheck::new(attachment.clone(), transport.clone()));
-        let reader = Arc::new(PageReader::following(attachment, transport)?);
-        let begin_requests = || {
+        let mut reader = Arc::new(PageReader::following(attachment.clone(), transport)?);
+        let begin_requests = |reader: &Arc<PageReader>| {
             let requests = state.page_slots.take_requests();
             let has_begun = !requests.is_empty();
             for request in requests {
@@ -65,13 +64,17 @@ pub fn serve(
         let mut published = Instant::now();
         let mut awake_until = published;
         loop {
-            if begin_requests() {
+            if begin_requests(&reader) {
                 awake_until = Instant::now() + STAYS_AWAKE;
             }
             if published.elapsed() >= TICK {
                 published = Instant::now();
+                let mut membership = attachment.borrow().membership.clone();
                 state.segments.locate(&mut membership);
-                reader.renew_addresses(&membership);
+                // An invalid address changes nothing.
+                if let Ok(renewed) = reader.with_members(&membership) {
+                    reader = Arc::new(renewed);
+                }
                 let stats = reader.stats();
                 state
                     .segments
@@ -89,7 +92,7 @@ pub fn serve(
             }
             // This comes before the last look, so that any later request wakes the thread.
             state.set_page_thread_sleeps();
-            if !begin_requests() {
+            if !begin_requests(&reader) {
                 wait(&wakeup).await?;
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{Attachment, CallError, ClientConfig, KeptAt, PositionKeeper, observe_volume};
-use pgdata::ComputeIdentity;
+use pgdata::{ComputeIdentity, PgdataError};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 
@@ -164,7 +164,8 @@ impl ReplicaLink {
             nodes: crate::settings::nodes(),
             volume: Some(current.volume),
             transport: self.settings.transport.clone(),
-        };
+        }
+        .with_members(&current.membership);
         // Without enough nodes, the next look finds out more.
         let Ok(observed) = observe_volume(&config).await else {
             return Ok(());
@@ -178,6 +179,9 @@ impl ReplicaLink {
                 observed.epoch,
                 observed.owner
             );
+        }
+        if let Err(error) = note_members(&observed) {
+            pgrx::log!("pg_quorum: a takeover will look only at pg_quorum.nodes: {error}");
         }
         self.keeper = PositionKeeper::new(self.keeper.compute(), observed.clone(), &self.settings.transport)?;
         self.state.set_epoch(observed.epoch.number);
@@ -211,4 +215,14 @@ impl ReplicaLink {
         let reports: Vec<SegmentStatus> = answers.iter().map(status).collect();
         self.state.segments.publish(&reports);
     }
+}
+
+/// Notes where the members are, for the attach in a change of role.
+fn note_members(observed: &Attachment) -> Result<(), PgdataError> {
+    let pgdata = server::data_directory();
+    let Some(mut saved) = pgdata::load_attachment(&pgdata)? else {
+        return Ok(());
+    };
+    saved.membership.clone_from(&observed.membership);
+    pgdata::update_attachment(&pgdata, &saved)
 }

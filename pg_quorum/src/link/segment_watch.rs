@@ -1,11 +1,14 @@
 //! The messages for segments that leave or come back.
 
+use std::collections::BTreeMap;
+
 use client::{LaneState, SegmentStats};
+use types::SegmentId;
 
 /// The state of each segment that was last logged. At first all of them count as in order, which is not logged.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SegmentWatch {
-    segments: Vec<Watched>,
+    segments: BTreeMap<SegmentId, Watched>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -14,24 +17,25 @@ struct Watched {
     seen: LaneState,
 }
 
-impl SegmentWatch {
-    pub fn new(segments: usize) -> SegmentWatch {
-        let in_order = Watched {
-            logged: LaneState::Streaming,
-            seen: LaneState::Streaming,
-        };
-        SegmentWatch {
-            segments: vec![in_order; segments],
-        }
-    }
+const IN_ORDER: Watched = Watched {
+    logged: LaneState::Streaming,
+    seen: LaneState::Streaming,
+};
 
+impl SegmentWatch {
     /// Returns lines for the log: one for each segment whose state differs from the one that was last logged, both now
     /// and at the previous look. So a connection that is immediately made again is not reported.
     pub fn look(&mut self, stats: &[SegmentStats]) -> Vec<String> {
-        let pairs = self.segments.iter_mut().zip(stats);
-        pairs
-            .filter_map(|(watched, segment)| watched.look(segment.state).then(|| line(segment)))
-            .collect()
+        let before = std::mem::take(&mut self.segments);
+        let mut lines = Vec::new();
+        for segment in stats {
+            let mut watched = before.get(&segment.member.segment).copied().unwrap_or(IN_ORDER);
+            if watched.look(segment.state) {
+                lines.push(line(segment));
+            }
+            self.segments.insert(segment.member.segment, watched);
+        }
+        lines
     }
 }
 
@@ -65,7 +69,7 @@ mod tests {
     #[test]
     fn each_state_that_lasts_is_told_once() {
         use LaneState::{Connecting, Joining, Streaming};
-        let mut watched = SegmentWatch::new(1).segments[0];
+        let mut watched = IN_ORDER;
         let told: Vec<bool> = [
             Streaming, Connecting, Streaming, Streaming, Connecting, Connecting, Connecting, Joining,
             Joining, Streaming, Streaming, Streaming,

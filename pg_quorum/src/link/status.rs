@@ -2,12 +2,17 @@
 
 use std::sync::atomic::Ordering;
 
-use client::{Attachment, SegmentStats};
+use client::{Attachment, HealingProgress, SegmentStats};
 
 use crate::shared::{SegmentStatus, SharedState};
 
 /// Copies the appender's view into shared memory.
-pub fn publish(state: &SharedState, attachment: &Attachment, stats: &[SegmentStats]) {
+pub fn publish(
+    state: &SharedState,
+    attachment: &Attachment,
+    stats: &[SegmentStats],
+    healing: &HealingProgress,
+) {
     let counters = &state.counters;
     counters.messages_sent.store(
         stats.iter().map(|segment| segment.messages).sum(),
@@ -30,7 +35,10 @@ pub fn publish(state: &SharedState, attachment: &Attachment, stats: &[SegmentSta
             append_p50_us: segment.append.p50_us,
             append_p99_us: segment.append.p99_us,
             pages_served: 0,
+            way: segment.member.way.name().to_owned(),
+            copy: healing.copies.get(&segment.member.segment).copied(),
         })
         .collect();
     state.segments.publish(&reports);
+    state.segments.healing.set(&healing.activity);
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use client::{Appender, Attachment, ConfigError, Durability, Fenced};
+use client::{Appender, Attachment, ConfigError, Durability, Fenced, Healer, HealingEvent, HealingProgress};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use types::Lsn;
@@ -61,11 +61,13 @@ pub struct Worker {
     state: &'static SharedState,
     wakeup: AsyncFd<&'static EventFd>,
     appender: Appender,
+    /// `None` while the epoch is renewed.
+    healer: Option<Healer>,
     durability: watch::Receiver<Durability>,
     reader: LocalWalReader,
     wal: LocalWal,
     settings: LinkSettings,
-    /// The epoch under which the server works.
+    /// The epoch and the membership under which the server works.
     epochs: watch::Sender<Arc<Attachment>>,
     /// The renewal in progress, which leads to a later epoch.
     renewal: Option<renewal::Renewal>,
@@ -106,6 +108,18 @@ fn start_appender(
     )
 }
 
+/// Starts healing. The server's other processes and threads learn of a membership before it is proposed, because they
+/// count quorums, too.
+fn start_healer(appender: &Appender, epochs: &watch::Sender<Arc<Attachment>>) -> Healer {
+    let (pgdata, epochs) = (server::data_directory(), epochs.clone());
+    appender.look_at(crate::settings::nodes());
+    Healer::start(appender, crate::settings::replace_after(), move |attachment| {
+        pgdata::update_attachment(&pgdata, attachment).map_err(|error| error.to_string())?;
+        epochs.send_replace(Arc::new(attachment.clone()));
+        Ok(())
+    })
+}
+
 struct InFlight {
     end: Lsn,
     bytes: u64,
@@ -135,9 +149,10 @@ impl Worker {
         Ok(Worker {
             state,
             wakeup: eventfd::register(wakeup)?,
-            segment_watch: SegmentWatch::new(attachment.membership.members.len()),
+            segment_watch: SegmentWatch::default(),
             zone_watch: ZoneWatch::default(),
             durability: appender.durability(),
+            healer: Some(start_healer(&appender, &epochs)),
             appender,
             reader: wal.reader(start),
             wal,
@@ -266,6 +281,7 @@ impl Worker {
     fn take_renewal(&mut self) -> anyhow::Result<Option<Arc<Fenced>>> {
         let Some(renewal) = &self.renewal else {
             if self.appender.is_contested() {
+                self.healer = None;
                 let mut current = Attachment::clone(&self.epochs.borrow());
                 self.state.segments.locate(&mut current.membership);
                 self.renewal = Some(renewal::begin(current, self.settings.transport.clone())?);
@@ -301,6 +317,7 @@ impl Worker {
             renewed.epoch
         );
         self.epochs.send_replace(Arc::new(renewed));
+        self.healer = Some(start_healer(&self.appender, &self.epochs));
         Ok(())
     }
 
@@ -337,7 +354,18 @@ impl Worker {
         }
         let attachment = self.epochs.borrow().clone();
         self.zone_watch.look(&attachment.quorum(), &stats);
-        super::status::publish(self.state, &attachment, &stats);
+        let mut progress = HealingProgress::default();
+        if let Some(healer) = &mut self.healer {
+            healer.set_replace_after(crate::settings::replace_after());
+            progress = healer.progress();
+            while let Some(event) = healer.next_event() {
+                match event {
+                    HealingEvent::Step(text) => pgrx::log!("pg_quorum: {text}"),
+                    HealingEvent::Problem(text) => pgrx::warning!("pg_quorum: {text}"),
+                }
+            }
+        }
+        super::status::publish(self.state, &attachment, &stats, &progress);
     }
 
     /// Decides, after a request to stop, whether it is time to do so. Returns whether everything is durable then.

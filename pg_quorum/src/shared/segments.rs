@@ -1,18 +1,21 @@
 //! The rows of `quorum.segments`, one for each segment. The link worker writes them, SQL reads them.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-use types::{AzName, Lsn, Membership, SegmentId};
+use client::{CopyProgress, LaneState};
+use types::{AzName, Lsn, Membership, SegmentId, Way};
 
 use super::text::SharedText;
 
-/// Six today; a joint membership has one or two more.
-pub const MAX_SEGMENTS: usize = 8;
+/// Six, and those that join.
+pub const MAX_SEGMENTS: usize = 6 + quorum::writer::heal::MAX_REPLACEMENTS;
 /// A host name of 253 bytes, a colon, and a port.
 const MAX_ADDRESS_BYTES: usize = 259;
 
 #[derive(Debug)]
 pub struct SharedSegments {
+    /// The current activity of healing. Empty if there is nothing to do.
+    pub healing: SharedText<512>,
     count: AtomicU32,
     rows: [SharedSegment; MAX_SEGMENTS],
 }
@@ -30,6 +33,10 @@ struct SharedSegment {
     append_p50_us: AtomicU64,
     append_p99_us: AtomicU64,
     pages_served: AtomicU64,
+    way: SharedText<8>,
+    lacks_pages: AtomicBool,
+    copied_bytes: AtomicU64,
+    copy_bytes: AtomicU64,
 }
 
 /// One segment as the link worker sees it.
@@ -49,6 +56,17 @@ pub struct SegmentStatus {
     pub append_p99_us: u64,
     /// Pages that this server has got from the segment.
     pub pages_served: u64,
+    /// `stays`, `leaves` or `joins`. Empty on a replica.
+    pub way: String,
+    /// Set while the segment has no pages.
+    pub copy: Option<CopyProgress>,
+}
+
+impl SegmentStatus {
+    /// Whether the segment leaves, joins, does not vote or has no pages.
+    pub fn needs_healing(&self) -> bool {
+        self.way != Way::Stays.name() || self.state != LaneState::Streaming.to_string() || self.copy.is_some()
+    }
 }
 
 impl SharedSegments {
@@ -62,6 +80,11 @@ impl SharedSegments {
             row.segment.set(&report.segment);
             row.state.set(&report.state);
             row.message.set(&report.message);
+            row.way.set(&report.way);
+            let copy = report.copy.unwrap_or_default();
+            row.lacks_pages.store(report.copy.is_some(), Ordering::Relaxed);
+            row.copied_bytes.store(copy.copied_bytes, Ordering::Relaxed);
+            row.copy_bytes.store(copy.total_bytes, Ordering::Relaxed);
             row.epoch.store(report.epoch, Ordering::Relaxed);
             row.scl.store(report.scl.0, Ordering::Relaxed);
             row.append_p50_us.store(report.append_p50_us, Ordering::Relaxed);
@@ -103,6 +126,11 @@ impl SharedSegment {
             segment: self.segment.get(),
             state: self.state.get(),
             message: self.message.get(),
+            way: self.way.get(),
+            copy: self.lacks_pages.load(Ordering::Relaxed).then(|| CopyProgress {
+                copied_bytes: self.copied_bytes.load(Ordering::Relaxed),
+                total_bytes: self.copy_bytes.load(Ordering::Relaxed),
+            }),
             epoch: self.epoch.load(Ordering::Relaxed),
             scl: Lsn(self.scl.load(Ordering::Relaxed)),
             append_p50_us: self.append_p50_us.load(Ordering::Relaxed),

@@ -99,7 +99,25 @@ const NODE_COUNTERS: [NodeFigure; 3] = [
     ),
 ];
 
-const GAUGES: [Figure; 18] = [
+const GAUGES: [Figure; 20] = [
+    (
+        "membership_version",
+        "Version of the membership; each replacement adds two",
+        |it| {
+            it.open
+                .segment
+                .membership()
+                .map_or(0, |membership| membership.version)
+        },
+    ),
+    ("membership_joint", "1 while members are being replaced", |it| {
+        u64::from(
+            it.open
+                .segment
+                .membership()
+                .is_some_and(|membership| membership.is_joint()),
+        )
+    }),
     ("active", "1 if the segment takes part in the quorum", |it| {
         u64::from(it.is_active)
     }),

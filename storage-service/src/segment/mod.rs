@@ -18,6 +18,7 @@ mod control;
 mod join;
 mod mend_log;
 mod meta_file;
+mod orders;
 mod slots;
 mod upkeep;
 
@@ -111,6 +112,7 @@ pub struct Segment {
     log: Arc<HotLog>,
     meta: MetaFile,
     slots: SlotsFile,
+    pub orders: orders::Orders,
     view: watch::Sender<LogView>,
     derived: OnceLock<Arc<dyn DerivedState>>,
     /// The last report of each peer.
@@ -195,6 +197,7 @@ impl Segment {
             log,
             meta: meta_file,
             slots,
+            orders: orders::Orders::default(),
             view,
             derived: OnceLock::new(),
             peers: Mutex::new(Vec::new()),

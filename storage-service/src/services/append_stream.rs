@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use futures::{Stream, StreamExt, stream};
-use proto::v1::{AppendReply, AppendRequest};
+use proto::convert::uuid_to_wire;
+use proto::v1::{AppendReply, AppendRequest, ReplacementOrder};
 use quorum::segment::{AppendAck, AppendHeader};
 use quorum::{Refused, RequestContext};
 use tokio::sync::watch;
@@ -269,6 +270,15 @@ impl AppendStream {
             gap: false,
             refused: None,
             indexed_lsn: self.told_indexed.0,
+            order: self
+                .open
+                .segment
+                .orders
+                .take()
+                .map(|(member, address)| ReplacementOrder {
+                    member: uuid_to_wire(member.0),
+                    address,
+                }),
         }
     }
 

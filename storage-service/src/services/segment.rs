@@ -11,7 +11,7 @@ use proto::{WireError, v1};
 use quorum::RequestContext;
 use quorum::segment::{PromiseRequest, StartRequest};
 use tonic::{Request, Response, Status, Streaming};
-use types::{Epoch, Membership, VolumeId};
+use types::{Epoch, Membership, SegmentId, VolumeId};
 
 use super::append_stream::AppendStream;
 use super::status::node_status;
@@ -147,6 +147,24 @@ impl SegmentRpc for SegmentService {
             membership: open.segment.membership().map(Into::into),
             refused: refused.map(|refused| (*refused).into()),
         }))
+    }
+
+    async fn order_replacement(
+        &self,
+        request: Request<v1::OrderReplacementRequest>,
+    ) -> Result<Response<v1::OrderReplacementReply>, Status> {
+        let grant = Grant::of(&request)?;
+        let v1::OrderReplacementRequest { context, order } = request.into_inner();
+        let context = RequestContext::try_from(context.ok_or(WireError::Missing("the context"))?)?;
+        grant.may(Right::Write, context.volume)?;
+        let order = order.ok_or(WireError::Missing("the order"))?;
+        let member = SegmentId(uuid_from_wire(&order.member, "the order's member")?);
+        let mut reply = v1::OrderReplacementReply::default();
+        match self.segments.find(&context).await {
+            Ok(open) => open.segment.orders.leave(member, order.address),
+            Err(error) => reply.refused = Some(error.into_refusal()?),
+        }
+        Ok(Response::new(reply))
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusReply>, Status> {

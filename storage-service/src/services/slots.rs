@@ -72,9 +72,9 @@ impl Slots for SlotsService {
         let context = RequestContext::try_from(context.ok_or(WireError::Missing("the context"))?)?;
         grant.may(Right::Write, context.volume)?;
         let saved = SavedSlots::from(saved.ok_or(WireError::Missing("the set of slots"))?);
-        if saved.version.epoch != context.epoch.number {
+        if saved.version.epoch > context.epoch.number {
             return Err(Status::invalid_argument(
-                "the version of the slots is of another epoch",
+                "the version of the slots is of a later epoch",
             ));
         }
         let open = match self.segments.find(&context).await {

@@ -89,6 +89,7 @@ fn open_status(OpenSegment { segment, derived, .. }: &OpenSegment) -> v1::Segmen
         scrubbed_at: stats.scrub.completed_at,
         records_received: log.counters.records.load(Ordering::Relaxed),
         syncs: log.counters.syncs.load(Ordering::Relaxed),
+        is_left_behind: segment.left_behind().is_some(),
         left_behind: segment
             .members_left_behind()
             .into_iter()

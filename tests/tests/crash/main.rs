@@ -39,13 +39,6 @@ fn rounds() -> u32 {
     if is_full() { 100 } else { 3 }
 }
 
-fn seed() -> u64 {
-    let given = std::env::var("PG_QUORUM_TEST_SEED").ok();
-    given.map_or_else(rand::random, |text| {
-        text.parse().expect("PG_QUORUM_TEST_SEED is a number")
-    })
-}
-
 /// Returns the directory in which the tablespaces are.
 pub fn tablespaces(cluster: &Cluster) -> PathBuf {
     cluster.layout.root.join("spaces")
@@ -53,8 +46,7 @@ pub fn tablespaces(cluster: &Cluster) -> PathBuf {
 
 #[test]
 fn what_sessions_were_told_is_so_after_every_disaster() {
-    let seed = seed();
-    println!("PG_QUORUM_TEST_SEED={seed}");
+    let seed = pg_quorum_tests::seed();
     let mut random = StdRng::seed_from_u64(seed);
     let mut disasters = Vec::new();
     let mut done = 0;

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use deployment::{Server, capture};
+use anyhow::Result;
+use deployment::Server;
 
-use super::figure::Figures;
-use super::psql::{pgbench_command, psql};
+use super::figure::{Figures, quantile};
+use super::psql::{latencies_ms, pgbench_command, psql};
 use super::setup::Bench;
 use crate::report;
 
@@ -73,7 +73,12 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             mean(plain),
             "ms",
         )?;
-        figures.compare(&format!("commit_beside_{name}_p99"), p99(ours), p99(plain), "ms")?;
+        figures.compare(
+            &format!("commit_beside_{name}_p99"),
+            quantile(ours, 99),
+            quantile(plain, 99),
+            "ms",
+        )?;
     }
     Ok(())
 }
@@ -93,7 +98,13 @@ fn commits_beside(server: &Server, load: &str, script: &Path, logs: &Path, secon
             anyhow::Ok(())
         });
         std::thread::sleep(LEAD);
-        let latencies = insert_rows(server, script, logs, seconds);
+        let latencies = latencies_ms(
+            server,
+            pgbench_command(server, CLIENTS, seconds)
+                .arg("--file")
+                .arg(script),
+            logs,
+        );
         is_over.store(true, Ordering::SeqCst);
         let terminate =
             "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = 'load'";
@@ -103,38 +114,6 @@ fn commits_beside(server: &Server, load: &str, script: &Path, logs: &Path, secon
     })
 }
 
-fn insert_rows(server: &Server, script: &Path, logs: &Path, seconds: u32) -> Result<Vec<f64>> {
-    const PREFIX: &str = "latency";
-    let mut command = pgbench_command(server, CLIENTS, seconds);
-    command
-        .arg(format!("--file={}", script.display()))
-        .arg("--log")
-        .arg(format!("--log-prefix={}", logs.join(PREFIX).display()))
-        .arg(server.uri());
-    capture(&mut command)?;
-    let mut latencies = Vec::new();
-    for entry in fs::read_dir(logs)? {
-        let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(PREFIX) {
-            for line in fs::read_to_string(entry.path())?.lines() {
-                let microseconds = line
-                    .split(' ')
-                    .nth(2)
-                    .context("a line without a latency in pgbench's log")?;
-                latencies.push(microseconds.parse::<f64>()? / 1000.0);
-            }
-            fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(latencies)
-}
-
 fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / values.len().max(1) as f64
-}
-
-fn p99(values: &mut [f64]) -> f64 {
-    values.sort_by(f64::total_cmp);
-    let rank = (values.len() * 99).div_ceil(100);
-    values.get(rank.saturating_sub(1)).copied().unwrap_or(0.0)
 }

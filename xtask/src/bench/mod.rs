@@ -9,6 +9,7 @@ mod cached;
 mod commit;
 mod failover;
 mod figure;
+mod heal;
 mod import;
 mod ingest;
 mod kernel;
@@ -100,6 +101,7 @@ const BENCHMARKS: [(&str, Benchmark); 19] = [
     ("attach", attach::run),
     ("restart", restart::run),
     ("import", import::run),
+    ("heal", heal::run),
     ("lag", lag::run),
     ("replica-redo", replica_redo::run),
     ("replica-cost", replica_cost::run),

@@ -1,5 +1,7 @@
 //! SQL through psql, which is enough for the few values that the benchmarks need.
 
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -67,6 +69,31 @@ pub fn pgbench(server: &Server, clients: u32, seconds: u32) -> Result<Run> {
 /// Runs transactions of one lookup by primary key, with prepared statements.
 pub fn select_only(server: &Server, clients: u32, seconds: u32) -> Result<Run> {
     script(server, "select-only", clients, seconds)
+}
+
+/// Runs a [`pgbench_command`], and returns the time of each transaction. Its log is kept in `logs` meanwhile.
+pub fn latencies_ms(server: &Server, command: &mut Command, logs: &Path) -> Result<Vec<f64>> {
+    const PREFIX: &str = "latency";
+    command
+        .arg("--log")
+        .arg(format!("--log-prefix={}", logs.join(PREFIX).display()))
+        .arg(server.uri());
+    capture(command)?;
+    let mut latencies = Vec::new();
+    for entry in fs::read_dir(logs)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(PREFIX) {
+            for line in fs::read_to_string(entry.path())?.lines() {
+                let microseconds = line
+                    .split(' ')
+                    .nth(2)
+                    .context("a line without a latency in pgbench's log")?;
+                latencies.push(microseconds.parse::<f64>()? / 1000.0);
+            }
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(latencies)
 }
 
 /// Returns a pgbench command with prepared statements, to which the caller adds a script and a server.

@@ -23,11 +23,12 @@ const POSTGRES_PACKAGES: [&str; 5] = [
     "libpq-dev",
 ];
 /// The build's other packages. Bindings are generated from PostgreSQL's headers with libclang, and the server's source
-/// package, which has its regression tests, is unpacked with `dpkg-source`.
-const BUILD_PACKAGES: [&str; 5] = [
+/// package, which has its regression tests, is unpacked with `dpkg-source`. Tests make network partitions with `ip`.
+const BUILD_PACKAGES: [&str; 6] = [
     "build-essential",
     "clang",
     "dpkg-dev",
+    "iproute2",
     "libclang-dev",
     "pkg-config",
 ];

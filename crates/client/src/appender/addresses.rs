@@ -7,83 +7,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-use parking_lot::Mutex;
-use tokio::sync::watch;
 use types::{AzName, Membership, SegmentId};
 
-use super::{LaneState, Shared};
+use super::Shared;
 use crate::channel::NodeClient;
 use crate::probe::{WaitFor, probe_nodes};
-use crate::{ConfigError, Transport, join};
 
-/// How often to check whether members must be looked up or sent new addresses.
+/// How often to check whether members must be looked up.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) struct Addresses {
-    transport: Transport,
-    configured: watch::Sender<Vec<String>>,
-    places: Mutex<Places>,
-}
-
-struct Places {
-    membership: Membership,
-    /// In the order of `membership`.
-    nodes: Vec<NodeClient>,
-}
-
-impl Addresses {
-    pub fn new(membership: Membership, transport: Transport) -> Result<Addresses, ConfigError> {
-        let nodes = membership
-            .members
-            .iter()
-            .map(|member| NodeClient::new(&member.address, &transport))
-            .collect::<Result<Vec<_>, _>>()?;
-        Ok(Addresses {
-            transport,
-            configured: watch::Sender::default(),
-            places: Mutex::new(Places { membership, nodes }),
-        })
-    }
-
-    pub fn node(&self, index: usize) -> NodeClient {
-        self.places.lock().nodes[index].clone()
-    }
-
-    pub fn membership(&self) -> Membership {
-        self.places.lock().membership.clone()
-    }
-
-    /// Sets the addresses at which to look for members from now on.
-    pub fn configure(&self, addresses: Vec<String>) {
-        self.configured.send_if_modified(|configured| {
-            let is_news = *configured != addresses;
-            *configured = addresses;
-            is_news
-        });
-    }
-
-    /// Takes over new addresses. Open streams stay as they are; the next stream to a member uses its new address.
-    fn renew(&self, membership: Membership) {
-        let mut places = self.places.lock();
-        for (index, member) in membership.members.iter().enumerate() {
-            if places.nodes[index].address == member.address {
-                continue;
-            }
-            // An address reported by a member may be invalid. In that case, keep using the previous one.
-            if let Ok(node) = NodeClient::new(&member.address, &self.transport) {
-                places.nodes[index] = node;
-            }
-        }
-        places.membership = membership;
-    }
-}
-
-/// Looks up members and sends them each other's addresses until the task is aborted.
+/// Looks up members until the task is aborted.
 pub(super) async fn keep(shared: Arc<Shared>) {
-    let mut configured = shared.addresses.configured.subscribe();
+    let mut configured = shared.configured.subscribe();
     let mut sessions_then = shared.sessions();
-    let mut told = vec![None; sessions_then.len()];
     loop {
         let change = tokio::time::timeout(INTERVAL, configured.changed()).await;
         let sessions = shared.sessions();
@@ -91,28 +27,29 @@ pub(super) async fn keep(shared: Arc<Shared>) {
             sessions_then = sessions;
             shared.find_members().await;
         }
-        shared.send_addresses(&mut told).await;
     }
 }
 
-/// The stream and the address revision with which a member last received the addresses.
-type Told = Option<(u64, u64)>;
-
 impl Shared {
     fn sessions(&self) -> Vec<u64> {
-        self.lanes.iter().map(|lane| lane.lock().session).collect()
+        let members = self.members.borrow();
+        members
+            .links
+            .iter()
+            .map(|link| link.lane.lock().session)
+            .collect()
     }
 
     async fn find_members(&self) {
-        let addresses = self.addresses.configured.borrow().clone();
-        let transport = &self.addresses.transport;
+        let addresses = self.configured.borrow().clone();
+        let transport = &self.transport;
         let nodes: Vec<NodeClient> = addresses
             .iter()
             .filter_map(|address| NodeClient::new(address, transport).ok())
             .collect();
         let reports = probe_nodes(
             &nodes,
-            Some(self.attachment.volume),
+            Some(self.attachment().volume),
             &transport.timeouts,
             WaitFor::Most,
         )
@@ -127,50 +64,40 @@ impl Shared {
                 az: &status.az,
             })
             .collect();
-        let known = self.addresses.membership();
+        let known = self.attachment().membership;
         let mut found = located(&known, &answers);
         if found != known {
             found.address_revision = found.address_revision.saturating_add(1);
-            self.addresses.renew(found);
+            self.renew_addresses(&found);
         }
     }
 
-    /// Sends the members' addresses to each member that does not have them yet.
-    async fn send_addresses(&self, told: &mut [Told]) {
-        let membership = self.addresses.membership();
-        let revision = membership.address_revision;
-        let answers = self.lanes.iter().enumerate().map(|(index, lane)| {
-            let (session, state) = {
-                let lane = lane.lock();
-                (lane.session, lane.state)
-            };
-            let is_due = state != LaneState::Connecting && told[index] != Some((session, revision));
-            let membership = &membership;
-            async move {
-                if !is_due {
-                    return None;
-                }
-                let node = self.addresses.node(index);
-                let context = self.attachment.context(self.member(index).segment);
-                let known = join::change_membership(&node, context, membership, &self.timeouts).await;
-                // Without an answer, the member is sent the addresses again.
-                Some((index, session, known.ok()?))
+    /// Takes the newer addresses that a segment knows, except for members that have a stream.
+    pub(super) fn reconcile_addresses(&self, known: &Membership) {
+        let reconciled = {
+            let members = self.members.borrow();
+            let own = &members.attachment.membership;
+            own.reconciled(known, |segment| members.lane(segment).is_greeted)
+        };
+        self.renew_addresses(&reconciled);
+    }
+
+    /// Takes over new addresses. Open streams stay as they are; the next stream to a member uses its new address.
+    fn renew_addresses(&self, renewed: &Membership) {
+        self.members.send_if_modified(|members| {
+            if !members.attachment.membership.learn_addresses(renewed) {
+                return false;
             }
+            for (member, link) in renewed.members.iter().zip(&members.links) {
+                // An address reported by a member may be invalid. In that case, keep using the previous one.
+                if link.node().address != member.address
+                    && let Ok(node) = NodeClient::new(&member.address, &self.transport)
+                {
+                    *link.node.lock() = node;
+                }
+            }
+            true
         });
-        let answers = join_all(answers).await;
-        let mut renewed = membership.clone();
-        for (index, session, known) in answers.into_iter().flatten() {
-            told[index] = Some((session, revision));
-            renewed = renewed.reconciled(&known, |segment| self.has_stream(segment));
-        }
-        if renewed != membership {
-            self.addresses.renew(renewed);
-        }
-    }
-
-    fn has_stream(&self, segment: SegmentId) -> bool {
-        self.members_with_lanes()
-            .any(|(member, lane)| member.segment == segment && lane.lock().is_greeted)
     }
 }
 

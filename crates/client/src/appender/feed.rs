@@ -14,14 +14,14 @@ use types::Lsn;
 
 use super::lane::LaneState;
 use super::window::Next;
-use super::{Shared, WalBatch, WalSourceError};
+use super::{Link, Shared, WalBatch, WalSourceError};
 
 /// How often an idle feed checks whether to send a heartbeat.
 const TICK: Duration = Duration::from_millis(100);
 
 pub(super) struct Feed {
     shared: Arc<Shared>,
-    index: usize,
+    link: Arc<Link>,
     session: u64,
     tick: Interval,
     has_greeted: bool,
@@ -30,12 +30,12 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    pub fn new(shared: Arc<Shared>, index: usize, session: u64) -> Feed {
+    pub fn new(shared: Arc<Shared>, link: Arc<Link>, session: u64) -> Feed {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Feed {
             shared,
-            index,
+            link,
             session,
             tick,
             has_greeted: false,
@@ -45,9 +45,8 @@ impl Feed {
 
     /// Returns the first message, which identifies the writer. The reply contains the segment's SCL.
     fn greeting(&self) -> v1::AppendRequest {
-        let segment = self.shared.member(self.index).segment;
         v1::AppendRequest {
-            context: Some(self.shared.attachment.context(segment).into()),
+            context: Some(self.link.context.into()),
             ..self.message_without_records(Lsn::INVALID)
         }
     }
@@ -118,7 +117,8 @@ impl Stream for Feed {
         while feed.tick.poll_tick(cx).is_ready() {}
         let shared = feed.shared.clone();
         let now = Instant::now();
-        let mut lane = shared.lanes[feed.index].lock();
+        let link = feed.link.clone();
+        let mut lane = link.lane.lock();
         if lane.session != feed.session {
             return Poll::Ready(None);
         }

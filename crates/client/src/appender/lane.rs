@@ -8,6 +8,7 @@ use hdrhistogram::Histogram;
 use types::Lsn;
 
 use super::AppendLimits;
+use crate::Fenced;
 
 /// How long a segment may lack WAL and make none durable before it counts as stalled, because its disk is full or
 /// hangs.
@@ -78,6 +79,10 @@ pub(super) struct Lane {
     pub scl: Lsn,
     /// The LSN up to which the segment can serve pages, as last reported.
     pub indexed: Lsn,
+    /// The highest version of this epoch's memberships that the segment has confirmed as persisted.
+    pub membership_version: u64,
+    /// The later epoch that the segment has promised.
+    pub fenced: Option<Fenced>,
     pub told_vdl: Lsn,
     pub last_sent_at: Option<Instant>,
     pub last_heard_at: Option<Instant>,
@@ -106,6 +111,8 @@ impl Lane {
             sent: Lsn::INVALID,
             scl: Lsn::INVALID,
             indexed: Lsn::INVALID,
+            membership_version: 0,
+            fenced: None,
             told_vdl: Lsn::INVALID,
             last_sent_at: None,
             last_heard_at: None,
@@ -203,6 +210,10 @@ impl Lane {
         self.ever_sent = self.ever_sent.max(end);
         self.sent = end;
         self.last_sent_at = Some(now);
+    }
+
+    pub fn on_membership(&mut self, version: u64) {
+        self.membership_version = self.membership_version.max(version);
     }
 
     pub fn on_told(&mut self, vdl: Lsn, now: Instant) {

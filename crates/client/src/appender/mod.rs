@@ -16,30 +16,29 @@
 mod addresses;
 mod feed;
 mod lane;
+mod members;
 mod session;
 mod source;
 mod stats;
 mod window;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorum::QuorumSet;
 use quorum::watermark::{SegmentReport, Watermarks};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use types::{Epoch, Lsn, SegmentMember};
+use types::{Epoch, Lsn, SegmentId};
 
-use self::addresses::Addresses;
-use self::lane::Lane;
 pub use self::lane::LaneState;
-use self::session::Session;
+use self::members::{Link, Members};
 pub use self::source::{NoWalSource, WalBatch, WalSource, WalSourceError};
 pub use self::stats::{LatencyStats, SegmentStats};
 use self::window::Window;
-use crate::{Attachment, ConfigError, Fenced, Timeouts, Transport};
+use crate::{Attachment, ConfigError, Fenced, Transport};
 
 /// Limits for the data in flight, and for the time without a message to an idle segment.
 #[derive(Clone, Copy, Debug)]
@@ -89,22 +88,24 @@ pub struct Durability {
     pub fenced: Option<Arc<Fenced>>,
 }
 
-/// The streams to the six segments. Dropping the appender ends them.
+/// The streams to the members. Dropping the appender ends them.
 pub struct Appender {
-    shared: Arc<Shared>,
-    tasks: Vec<JoinHandle<()>>,
+    pub(crate) shared: Arc<Shared>,
+    finder: JoinHandle<()>,
 }
 
-struct Shared {
-    attachment: Attachment,
-    addresses: Addresses,
-    quorum: QuorumSet,
+/// Locks are taken in this order: members, watermarks, a lane, window.
+pub(crate) struct Shared {
+    epoch: Epoch,
+    members: watch::Sender<Members>,
+    /// More addresses at which to look for members and for spare nodes.
+    pub configured: watch::Sender<Vec<String>>,
+    /// Operators' orders that segments have passed on: a member, and the address for its replacement.
+    pub orders: Mutex<BTreeMap<SegmentId, String>>,
     limits: AppendLimits,
-    timeouts: Timeouts,
+    pub transport: Transport,
     window: Mutex<Window>,
-    /// In the order of `attachment.membership`.
-    lanes: Vec<Mutex<Lane>>,
-    marks: Mutex<ReplyState>,
+    watermarks: Mutex<Watermarks>,
     durability: watch::Sender<Durability>,
     /// The VDL in `durability`, for the feeds.
     vdl: AtomicU64,
@@ -112,13 +113,6 @@ struct Shared {
     /// Set once the writer is about to stop.
     is_leaving: AtomicBool,
     source: Arc<dyn WalSource>,
-}
-
-/// State derived from the replies of all segments.
-struct ReplyState {
-    watermarks: Watermarks,
-    /// For each lane, the later epoch that its segment has promised.
-    fenced: Vec<Option<Fenced>>,
 }
 
 impl Appender {
@@ -135,38 +129,29 @@ impl Appender {
         limits: AppendLimits,
         transport: Transport,
     ) -> Result<Appender, ConfigError> {
-        let members = &attachment.membership.members;
-        let timeouts = transport.timeouts;
-        let addresses = Addresses::new(attachment.membership.clone(), transport)?;
-        let quorum = attachment.quorum();
+        let membership = attachment.membership.clone();
         let (durability, _) = watch::channel(Durability {
             vdl: Lsn::INVALID,
             fenced: None,
         });
         let shared = Arc::new(Shared {
             window: Mutex::new(Window::new(appended_to, limits.window_bytes)),
-            lanes: members.iter().map(|_| Mutex::new(Lane::new())).collect(),
-            marks: Mutex::new(ReplyState {
-                watermarks: Watermarks::new(attachment.epoch, quorum.clone()),
-                fenced: vec![None; members.len()],
-            }),
+            watermarks: Mutex::new(Watermarks::new(attachment.epoch, attachment.quorum())),
             durability,
             vdl: AtomicU64::new(0),
             pgmrpl: AtomicU64::new(0),
             is_leaving: AtomicBool::new(false),
             source,
             limits,
-            timeouts,
-            quorum,
-            addresses,
-            attachment,
+            transport,
+            configured: watch::Sender::default(),
+            orders: Mutex::default(),
+            epoch: attachment.epoch,
+            members: watch::Sender::new(Members::without_links(attachment)),
         });
-        let sessions = 0..shared.lanes.len();
-        let mut tasks: Vec<JoinHandle<()>> = sessions
-            .map(|index| tokio::spawn(Session::new(shared.clone(), index).run()))
-            .collect();
-        tasks.push(tokio::spawn(addresses::keep(shared.clone())));
-        Ok(Appender { shared, tasks })
+        shared.count_under(membership)?;
+        let finder = tokio::spawn(addresses::keep(shared.clone()));
+        Ok(Appender { shared, finder })
     }
 
     /// Queues a batch for every segment and returns immediately.
@@ -177,14 +162,18 @@ impl Appender {
         let end = batch.end;
         let now = Instant::now();
         self.shared.window.lock().push(batch);
-        for lane in &self.shared.lanes {
-            lane.lock().on_appended(end, now);
+        for link in &self.shared.members.borrow().links {
+            link.lane.lock().on_appended(end, now);
         }
     }
 
     /// Also looks for the members at these addresses from now on. A member is known by its UUID, wherever it is.
     pub fn look_at(&self, addresses: Vec<String>) {
-        self.shared.addresses.configure(addresses);
+        self.shared.configured.send_if_modified(|configured| {
+            let is_news = *configured != addresses;
+            *configured = addresses;
+            is_news
+        });
     }
 
     /// Returns the end of everything that was passed to [`Appender::append`].
@@ -221,48 +210,39 @@ impl Appender {
     /// Returns the LSN up to which a write quorum of segments can serve pages, as last reported. [`Lsn::INVALID`] until
     /// they have reported.
     pub fn indexed(&self) -> Lsn {
-        self.shared.quorum.write_complete(|segment| {
-            let mut lanes = self.shared.members_with_lanes();
-            let lane = lanes.find(|(member, _)| member.segment == segment);
-            lane.map_or(Lsn::INVALID, |(_, lane)| lane.lock().indexed)
-        })
+        let members = self.shared.members.borrow();
+        members
+            .quorum
+            .write_complete(|segment| members.lane(segment).indexed)
     }
 
     /// Sets the lowest read point in use. Storage keeps what is needed to read at it. It never goes down.
     pub fn set_pgmrpl(&self, oldest_read_point: Lsn) {
-        let mut marks = self.shared.marks.lock();
-        marks.watermarks.set_pgmrpl(oldest_read_point);
-        self.shared
-            .pgmrpl
-            .store(marks.watermarks.pgmrpl().0, Ordering::Relaxed);
+        let mut marks = self.shared.watermarks.lock();
+        marks.set_pgmrpl(oldest_read_point);
+        self.shared.pgmrpl.store(marks.pgmrpl().0, Ordering::Relaxed);
     }
 
     /// Whether a segment has promised a later epoch to another writer. That segment accepts nothing more under this
     /// epoch, whatever becomes of the other writer: see [`crate::renew_volume`].
     pub fn is_contested(&self) -> bool {
-        self.shared.marks.lock().fenced.iter().any(Option::is_some)
+        let members = self.shared.members.borrow();
+        members.links.iter().any(|link| link.lane.lock().fenced.is_some())
     }
 
     /// Returns when a write quorum last answered: the earliest of the latest answers that form one. `None` if none has
     /// answered yet.
     pub fn quorum_heard_at(&self) -> Option<Instant> {
-        let heard: Vec<Option<Instant>> = self
-            .shared
-            .lanes
-            .iter()
-            .map(|lane| lane.lock().last_heard_at)
-            .collect();
-        let members = &self.shared.attachment.membership.members;
-        let mut instants: Vec<Instant> = heard.iter().copied().flatten().collect();
-        instants.sort_unstable_by(|a, b| b.cmp(a));
-        instants.into_iter().find(|&instant| {
-            self.shared.quorum.is_write_quorum(|segment| {
+        let members = self.shared.members.borrow();
+        let heard_at = |segment| members.lane(segment).last_heard_at;
+        let instants = members.links.iter().filter_map(|link| heard_at(link.segment()));
+        instants
+            .filter(|&instant| {
                 members
-                    .iter()
-                    .zip(&heard)
-                    .any(|(member, heard)| member.segment == segment && heard.is_some_and(|at| at >= instant))
+                    .quorum
+                    .is_write_quorum(|segment| heard_at(segment) >= Some(instant))
             })
-        })
+            .max()
     }
 
     /// Tells every segment that the writer is about to stop, so that its lease ends, and what is durable. Waits for a
@@ -275,8 +255,8 @@ impl Appender {
     /// Sends the VDL to every segment immediately and waits, at most for `patience`, until a write quorum has answered.
     pub async fn announce_vdl(&self, patience: Duration) {
         let asked_at = Instant::now();
-        for lane in &self.shared.lanes {
-            let mut lane = lane.lock();
+        for link in &self.shared.members.borrow().links {
+            let mut lane = link.lane.lock();
             lane.is_heartbeat_due = true;
             lane.wake();
         }
@@ -293,42 +273,24 @@ impl Appender {
     pub fn stats(&self) -> Vec<SegmentStats> {
         let appended_to = self.appended_to();
         let now = Instant::now();
-        let members = self.shared.addresses.membership().members.into_iter();
-        members
-            .zip(&self.shared.lanes)
-            .map(|(member, lane)| SegmentStats::of(member, &lane.lock(), appended_to, now))
+        let members = self.shared.members.borrow();
+        let named = members.attachment.membership.members.iter();
+        named
+            .map(|member| SegmentStats::of(member.clone(), &members.lane(member.segment), appended_to, now))
             .collect()
-    }
-
-    pub fn attachment(&self) -> &Attachment {
-        &self.shared.attachment
     }
 }
 
 impl Drop for Appender {
     fn drop(&mut self) {
-        for task in &self.tasks {
-            task.abort();
-        }
-        for lane in &self.shared.lanes {
-            lane.lock().close(LaneState::Connecting, "closed".to_owned());
+        self.finder.abort();
+        for link in &self.shared.members.borrow().links {
+            link.end();
         }
     }
 }
 
 impl Shared {
-    fn epoch(&self) -> Epoch {
-        self.attachment.epoch
-    }
-
-    fn member(&self, index: usize) -> &SegmentMember {
-        &self.attachment.membership.members[index]
-    }
-
-    fn members_with_lanes(&self) -> impl Iterator<Item = (&SegmentMember, &Mutex<Lane>)> {
-        self.attachment.membership.members.iter().zip(&self.lanes)
-    }
-
     fn vdl(&self) -> Lsn {
         Lsn(self.vdl.load(Ordering::Acquire))
     }
@@ -344,13 +306,13 @@ impl Shared {
     }
 
     /// Processes a segment's report: advances its lane, and the VDL if this report was the missing one.
-    fn on_report(&self, index: usize, report: SegmentReport, now: Instant) {
-        self.lanes[index].lock().on_scl(report.scl, now);
-        let moved = self
-            .marks
-            .lock()
-            .watermarks
-            .report(self.member(index).segment, report);
+    fn on_report(&self, link: &Link, report: SegmentReport, now: Instant) {
+        link.lane.lock().on_scl(report.scl, now);
+        let moved = self.watermarks.lock().report(link.segment(), report);
+        self.publish_vdl(moved);
+    }
+
+    fn publish_vdl(&self, moved: Option<Lsn>) {
         if let Some(vdl) = moved {
             // Two replies may race here on a multi-thread runtime. The higher VDL wins.
             self.vdl.fetch_max(vdl.0, Ordering::AcqRel);
@@ -365,19 +327,18 @@ impl Shared {
     /// Called when a segment has promised a later epoch. It will never accept this one again. A single segment decides
     /// nothing, because the contender may have failed. Once the other segments are no longer a write quorum, nothing
     /// can be acknowledged again.
-    fn on_fenced(&self, index: usize, by: Fenced) {
+    fn on_fenced(&self, link: &Link, by: Fenced) {
+        link.lane.lock().fenced = Some(by);
         let verdict = {
-            let mut marks = self.marks.lock();
-            marks.fenced[index] = Some(by);
-            let members = &self.attachment.membership.members;
-            let is_open = self.quorum.is_write_quorum(|segment| {
-                members
-                    .iter()
-                    .zip(&marks.fenced)
-                    .any(|(member, fenced)| member.segment == segment && fenced.is_none())
-            });
-            let highest = marks.fenced.iter().flatten().max_by_key(|fenced| fenced.epoch);
-            highest.filter(|_| !is_open).cloned()
+            let members = self.members.borrow();
+            let is_open = members
+                .quorum
+                .is_write_quorum(|segment| members.lane(segment).fenced.is_none());
+            let later = members
+                .links
+                .iter()
+                .filter_map(|link| link.lane.lock().fenced.clone());
+            later.max_by_key(|fenced| fenced.epoch).filter(|_| !is_open)
         };
         if let Some(fenced) = verdict {
             self.durability.send_if_modified(|state| {

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proto::convert::optional_epoch;
+use proto::convert::{optional_epoch, uuid_from_wire};
 use proto::{WireError, v1};
 use quorum::watermark::SegmentReport;
 use quorum::{Refusal, Refused};
-use types::{Epoch, Lsn, Owner};
+use types::{Epoch, Lsn, Owner, SegmentId};
 
-use super::Shared;
 use super::feed::Feed;
 use super::lane::{LaneState, SLOWEST_BYTES_PER_SECOND};
+use super::{Link, Shared};
 use crate::join;
 use crate::{CallError, Fenced};
 
@@ -25,7 +25,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 
 pub(super) struct Session {
     shared: Arc<Shared>,
-    index: usize,
+    link: Arc<Link>,
 }
 
 /// Why a stream has ended.
@@ -43,8 +43,8 @@ enum End {
 }
 
 impl Session {
-    pub fn new(shared: Arc<Shared>, index: usize) -> Session {
-        Session { shared, index }
+    pub fn new(shared: Arc<Shared>, link: Arc<Link>) -> Session {
+        Session { shared, link }
     }
 
     pub async fn run(self) {
@@ -64,7 +64,7 @@ impl Session {
             match end {
                 End::Fenced(by) => {
                     self.close(LaneState::Fenced, by.to_string());
-                    self.shared.on_fenced(self.index, by);
+                    self.shared.on_fenced(&self.link, by);
                     return;
                 }
                 End::Renewed => {
@@ -96,10 +96,10 @@ impl Session {
 
     /// Runs one stream from its first message to its end.
     async fn stream(&self) -> End {
-        let session = self.shared.lanes[self.index].lock().open();
-        let feed = Feed::new(self.shared.clone(), self.index, session);
-        let mut client = self.shared.addresses.node(self.index).segment();
-        let patience = self.shared.timeouts.connect + self.shared.timeouts.request;
+        let session = self.link.lane.lock().open();
+        let feed = Feed::new(self.shared.clone(), self.link.clone(), session);
+        let mut client = self.link.node().segment();
+        let patience = self.shared.transport.timeouts.connect + self.shared.transport.timeouts.request;
         let mut replies = match crate::error::within(patience, client.append(feed)).await {
             Ok(replies) => replies,
             Err(error) => return End::failed(&error, false),
@@ -139,9 +139,9 @@ impl Session {
 
     /// How long the node may be silent, given what is in flight.
     fn patience(&self) -> Duration {
-        let on_their_way = self.shared.lanes[self.index].lock().in_flight_bytes();
-        self.shared.timeouts.connect
-            + self.shared.timeouts.request
+        let on_their_way = self.link.lane.lock().in_flight_bytes();
+        self.shared.transport.timeouts.connect
+            + self.shared.transport.timeouts.request
             + Duration::from_secs((on_their_way / SLOWEST_BYTES_PER_SECOND) as u64)
     }
 
@@ -154,7 +154,7 @@ impl Session {
             promised: optional_epoch(reply.promised).map_err(malformed)?,
             started: optional_epoch(reply.started).map_err(malformed)?,
         };
-        let epoch = self.shared.epoch();
+        let epoch = self.shared.epoch;
         if report.promised > epoch {
             return Err(self.later_epoch(report.promised, None));
         }
@@ -170,8 +170,12 @@ impl Session {
                 had_worked: false,
             });
         }
-        self.shared.lanes[self.index].lock().indexed = Lsn(reply.indexed_lsn);
-        self.shared.on_report(self.index, report, Instant::now());
+        self.link.lane.lock().indexed = Lsn(reply.indexed_lsn);
+        self.shared.on_report(&self.link, report, Instant::now());
+        if let Some(order) = reply.order {
+            let member = uuid_from_wire(&order.member, "the order's member").map_err(malformed)?;
+            self.shared.orders.lock().insert(SegmentId(member), order.address);
+        }
         if reply.gap {
             // A new stream begins at the segment's SCL.
             return Err(End::Failed {
@@ -199,7 +203,7 @@ impl Session {
     }
 
     fn later_epoch(&self, promised: Epoch, owner: Option<Owner>) -> End {
-        if promised.writer == self.shared.epoch().writer {
+        if promised.writer == self.shared.epoch.writer {
             return End::Renewed;
         }
         End::Fenced(Fenced {
@@ -210,14 +214,16 @@ impl Session {
 
     /// Sends Promise and Start to a segment that missed them.
     async fn join(&self) -> Result<(), End> {
-        let segment = self.shared.member(self.index).segment;
+        let segment = self.link.segment();
         loop {
-            let node = self.shared.addresses.node(self.index);
-            match join::join(&node, &self.shared.attachment, segment, &self.shared.timeouts).await {
+            let (node, attachment) = (self.link.node(), self.shared.attachment());
+            match join::join(&node, &attachment, segment, &self.shared.transport.timeouts).await {
                 Ok(progress) if progress.started => return Ok(()),
                 Ok(progress) => {
-                    let start = self.shared.attachment.start_lsn();
-                    let mut lane = self.shared.lanes[self.index].lock();
+                    let start = attachment.start_lsn();
+                    let mut lane = self.link.lane.lock();
+                    lane.scl = progress.scl;
+                    lane.on_membership(attachment.membership.version);
                     lane.last_heard_at = Some(Instant::now());
                     lane.message = format!(
                         "fetching log from its peers: has log up to {}, needs {start}",
@@ -239,7 +245,7 @@ impl Session {
     }
 
     fn close(&self, state: LaneState, message: String) {
-        self.shared.lanes[self.index].lock().close(state, message);
+        self.link.lane.lock().close(state, message);
     }
 }
 

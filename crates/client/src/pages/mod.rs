@@ -87,10 +87,11 @@ pub struct ReadStats {
 pub struct PageReader {
     attachment: watch::Receiver<Arc<Attachment>>,
     transport: Transport,
-    segments: Vec<ReadSegment>,
+    segments: Vec<Arc<ReadSegment>>,
 }
 
 struct ReadSegment {
+    member: SegmentMember,
     place: Mutex<Arc<SegmentConnection>>,
     standing: Mutex<Standing>,
 }
@@ -134,40 +135,48 @@ impl PageReader {
         attachment: watch::Receiver<Arc<Attachment>>,
         transport: &Transport,
     ) -> Result<PageReader, ConfigError> {
-        let segments = attachment
-            .borrow()
-            .membership
-            .members
-            .iter()
-            .map(|member| {
-                Ok(ReadSegment {
-                    place: Mutex::new(SegmentConnection::new(&member.address, transport)?),
-                    standing: Mutex::new(Standing::new()),
-                })
-            })
-            .collect::<Result<Vec<_>, ConfigError>>()?;
-        Ok(PageReader {
+        let membership = attachment.borrow().membership.clone();
+        let empty = PageReader {
             attachment,
             transport: transport.clone(),
-            segments,
-        })
+            segments: Vec::new(),
+        };
+        empty.with_members(&membership)
     }
 
-    /// From now on, asks members that have moved at their new addresses. Must be called inside the runtime that the
-    /// reads run on.
-    pub fn renew_addresses(&self, membership: &Membership) {
-        for (known, segment) in self.attachment().membership.members.iter().zip(&self.segments) {
-            let Some(member) = membership.member(known.segment) else {
-                continue;
+    /// Returns a reader that asks these members at these addresses. It shares connections and statistics with this one.
+    /// Must be called inside the runtime that the reads run on.
+    ///
+    /// # Errors
+    /// See [`PageReader::new`].
+    pub fn with_members(&self, membership: &Membership) -> Result<PageReader, ConfigError> {
+        let segment_of = |member: &SegmentMember| {
+            let connect = || SegmentConnection::new(&member.address, &self.transport);
+            let Some(known) = self
+                .segments
+                .iter()
+                .find(|known| known.member.segment == member.segment)
+            else {
+                return Ok(Arc::new(ReadSegment {
+                    member: member.clone(),
+                    place: Mutex::new(connect()?),
+                    standing: Mutex::new(Standing::new()),
+                }));
             };
-            if member.address == segment.place().node.address {
-                continue;
+            if known.place().node.address != member.address {
+                *known.place.lock() = connect()?;
             }
-            // An invalid address changes nothing.
-            if let Ok(place) = SegmentConnection::new(&member.address, &self.transport) {
-                *segment.place.lock() = place;
-            }
-        }
+            Ok(known.clone())
+        };
+        Ok(PageReader {
+            attachment: self.attachment.clone(),
+            transport: self.transport.clone(),
+            segments: membership
+                .members
+                .iter()
+                .map(segment_of)
+                .collect::<Result<_, ConfigError>>()?,
+        })
     }
 
     /// Reads pages of one fork.
@@ -189,12 +198,9 @@ impl PageReader {
 
     /// Returns a snapshot for display, with one entry for each member.
     pub fn stats(&self) -> Vec<ReadStats> {
-        self.attachment()
-            .membership
-            .members
+        self.segments
             .iter()
-            .zip(&self.segments)
-            .map(|(member, segment)| segment.standing.lock().stats(member))
+            .map(|segment| segment.standing.lock().stats(&segment.member))
             .collect()
     }
 

@@ -78,9 +78,10 @@ impl Question for UnchangedRequest {
 }
 
 fn context(reader: &PageReader, index: usize) -> v1::Context {
-    let attachment = reader.attachment();
-    let segment = attachment.membership.members[index].segment;
-    attachment.context(segment).into()
+    reader
+        .attachment()
+        .context(reader.segments[index].member.segment)
+        .into()
 }
 
 fn patience(reader: &PageReader) -> Duration {

@@ -179,7 +179,6 @@ impl std::fmt::Display for SegmentFailure {
 /// well.
 fn fenced(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Option<Fenced> {
     let attachment = reader.attachment();
-    let members = &attachment.membership.members;
     let later = |index: usize| {
         failures.iter().find_map(|(failed, failure)| match failure {
             SegmentFailure::Call(CallError::Refused(refused))
@@ -196,13 +195,16 @@ fn fenced(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Option<F
         })
     };
     let is_open = QuorumSet::of(&attachment.membership).is_write_quorum(|segment| {
-        let index = members.iter().position(|member| member.segment == segment);
-        index.is_some_and(|index| later(index).is_none())
+        let index = reader
+            .segments
+            .iter()
+            .position(|asked| asked.member.segment == segment);
+        index.is_none_or(|index| later(index).is_none())
     });
     if is_open {
         return None;
     }
-    (0..members.len())
+    (0..reader.segments.len())
         .filter_map(later)
         .max_by_key(|fenced| fenced.epoch)
 }
@@ -225,8 +227,6 @@ fn cannot_be_built(reader: &PageReader, failures: &[(usize, SegmentFailure)]) ->
 }
 
 fn describe(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Vec<String> {
-    let attachment = reader.attachment();
-    let members = &attachment.membership.members;
     if failures.is_empty() {
         return vec!["no answer in time".to_owned()];
     }
@@ -234,7 +234,7 @@ fn describe(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Vec<St
         .iter()
         .map(|(index, failure)| {
             let address = &reader.segments[*index].place().node.address;
-            format!("{} ({address}) {failure}", members[*index].node)
+            format!("{} ({address}) {failure}", reader.segments[*index].member.node)
         })
         .collect()
 }

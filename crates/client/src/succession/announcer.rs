@@ -62,7 +62,7 @@ impl Announcer {
         Ok(announcer)
     }
 
-    /// Continues with the epoch and the addresses of `attachment`.
+    /// Continues with the epoch, the members and the addresses of `attachment`.
     ///
     /// # Errors
     /// If a member's address is invalid.
@@ -80,6 +80,7 @@ impl Announcer {
                 self.sender.clone(),
             ));
         }
+        self.outlooks.set_quorum(attachment.quorum());
         (self.target, self.tasks) = (target, tasks);
         Ok(())
     }

@@ -65,6 +65,12 @@ impl Outlooks {
         }
     }
 
+    /// Continues with another membership. The answers of members that stay still count.
+    pub fn set_quorum(&mut self, quorum: QuorumSet) {
+        self.witnesses.retain(|&segment, _| quorum.contains(segment));
+        self.quorum = quorum;
+    }
+
     /// Records a segment's answer to a request that was sent at `asked_at`.
     pub fn record(&mut self, segment: SegmentId, outlook: Outlook, asked_at: Monotonic, now: Monotonic) {
         let previous = self

@@ -28,6 +28,13 @@ impl Attachment {
         self.history.last().map_or(self.base.lsn, |entry| entry.start_lsn)
     }
 
+    /// Whether this epoch starts where the epoch with this number has ended. Epochs between them, such as a maintainer's, have
+    /// written nothing.
+    pub fn continues(&self, number: u64) -> bool {
+        let mut pairs = self.history.entries().windows(2);
+        pairs.any(|pair| pair[0].epoch.number == number && pair[1].start_lsn == self.start_lsn())
+    }
+
     pub fn quorum(&self) -> QuorumSet {
         QuorumSet::of(&self.membership)
     }

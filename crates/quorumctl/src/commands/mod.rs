@@ -3,8 +3,10 @@
 pub mod compute;
 mod export;
 pub mod failover;
+pub mod heal;
 pub mod node;
 pub mod pki;
+mod replace;
 pub mod replica;
 pub mod volume;
 mod volumes;

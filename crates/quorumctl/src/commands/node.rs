@@ -1,4 +1,4 @@
-//! `quorumctl node`: shows what each node reports about itself.
+//! `quorumctl node`: shows what each node reports about itself, and moves segments off a node.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use client::{NodeReport, NodeStatus, SegmentStatus, probe};
 use quorum::segment::SegmentState;
 use serde::Serialize;
 
+use super::replace;
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text, table};
 
@@ -19,11 +20,31 @@ pub enum NodeCommand {
                             The exit status is 1 if a node does not answer or has a problem."
     )]
     Status,
+    /// Replace the segments of a node, dead or alive, with new ones on spare nodes
+    #[command(after_help = "Example:\n  quorumctl node replace az1-2 --with 10.0.0.9:7101")]
+    Replace {
+        /// The node's name
+        node: String,
+        /// The node for the new segments [default: the emptiest of --nodes in the same zone]
+        #[arg(long, value_name = "HOST:PORT")]
+        with: Option<String>,
+    },
+    /// Make a node refuse new segments, and move its segments to spare nodes in --nodes
+    #[command(after_help = "Example:\n  quorumctl node drain az1-2")]
+    Drain {
+        /// The node's name
+        node: String,
+        /// Let the node take new segments again
+        #[arg(long)]
+        undo: bool,
+    },
 }
 
 pub async fn run(invocation: &Invocation<'_>, command: &NodeCommand) -> Result<bool> {
     match command {
         NodeCommand::Status => status(invocation).await,
+        NodeCommand::Replace { node, with } => replace::replace(invocation, node, with.as_deref()).await,
+        NodeCommand::Drain { node, undo } => replace::drain(invocation, node, *undo).await,
     }
 }
 

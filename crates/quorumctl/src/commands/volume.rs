@@ -6,7 +6,7 @@ use client::{LocateError, LocatedVolume, SegmentStatus, locate_volume};
 use quorum::QuorumSet;
 use quorum::segment::SegmentState;
 use serde::Serialize;
-use types::Lsn;
+use types::{Lsn, Way};
 
 use super::export::{self, Export};
 use super::node::state_name;
@@ -103,6 +103,7 @@ struct SegmentRow {
     address: String,
     state: String,
     scl: Option<u64>,
+    way: Way,
     can_vote: bool,
 }
 
@@ -126,6 +127,7 @@ impl VolumeRow {
                         .map_or("no answer", |status| state_name(status.state))
                         .to_owned(),
                     scl: status.map(|status| status.scl.0),
+                    way: member.way,
                     can_vote: status.is_some_and(|status| {
                         !matches!(status.state, SegmentState::Damaged | SegmentState::Unassigned)
                     }),
@@ -205,7 +207,10 @@ impl VolumeRow {
                     row.node.clone(),
                     row.az.clone(),
                     row.address.clone(),
-                    row.state.clone(),
+                    match row.way {
+                        Way::Stays => row.state.clone(),
+                        way => format!("{}, {}", row.state, way.name()),
+                    },
                     row.scl.map_or_else(String::new, |scl| Lsn(scl).to_string()),
                 ]
             })

@@ -15,6 +15,23 @@ pub struct Candidate {
     pub free_bytes: u64,
 }
 
+impl Cause {
+    /// Returns the explanation for people if [`rank_candidates`] finds no node.
+    pub fn lack_of_node(&self, old: &SegmentMember) -> String {
+        match self {
+            Cause::Ordered(address) => {
+                format!("{address} does not answer, is draining, or has a member already")
+            }
+            Cause::Gone | Cause::Unavailable => {
+                format!(
+                    "there is no spare node in zone {}; start one, and add it to the list of nodes",
+                    old.az
+                )
+            }
+        }
+    }
+}
+
 /// Returns the nodes that may take the place of `old`, the best one first: its own if only the segment is gone, then the
 /// emptiest of its zone. No node gets two of `members`. An order names its node, which may be in any zone.
 pub fn rank_candidates<'a>(

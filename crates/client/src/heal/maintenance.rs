@@ -1,0 +1,97 @@
+//! Healing by a tool: an epoch for a volume that has no server, and orders for the holder of one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use proto::convert::uuid_to_wire;
+use proto::v1;
+use types::{Owner, SegmentId, SegmentMember};
+
+use super::Healer;
+use crate::channel::NodeClient;
+use crate::error::within;
+use crate::{
+    AppendLimits, Appender, Attachment, CallError, ClientConfig, NoWalSource, OwnFiles, TakeError,
+    TakeRequest, Taken, Transport, take_volume,
+};
+
+/// A maintainer's epoch. Any server that starts takes the volume from it without a wait.
+pub struct Maintenance {
+    pub healer: Healer,
+    appender: Appender,
+}
+
+impl Maintenance {
+    /// Takes the volume and starts healing. Returns `None` if a server holds the volume, or if it has no content.
+    ///
+    /// # Errors
+    /// As for [`take_volume`].
+    pub async fn begin(
+        config: &ClientConfig,
+        replace_after: Option<Duration>,
+    ) -> Result<Option<Maintenance>, TakeError> {
+        let request = TakeRequest {
+            owner: Owner::maintainer(),
+            last_held_epoch: 0,
+            force: false,
+            expected_system_identifier: None,
+            files: OwnFiles::Cache,
+        };
+        let attachment = match take_volume(config, request, &|_| {}).await {
+            Ok(Taken::Ready(ready)) => ready.attachment,
+            Ok(Taken::Empty(_)) | Err(TakeError::OwnerAlive { .. }) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let (end, transport) = (attachment.vdl, config.transport.clone());
+        let appender = Appender::start(
+            attachment,
+            end,
+            Arc::new(NoWalSource),
+            AppendLimits::DEFAULT,
+            transport,
+        )?;
+        appender.look_at(config.nodes.clone());
+        let healer = Healer::start(&appender, replace_after, |_| Ok(()));
+        Ok(Some(Maintenance { healer, appender }))
+    }
+
+    /// Whether another owner has asked for the volume.
+    pub fn is_over(&self) -> bool {
+        self.appender.is_contested()
+    }
+}
+
+/// Orders the holder of the volume to replace `member` with a segment on the node at `address`. The members pass the order on.
+/// It expires within seconds unless the change has begun, so the caller repeats it.
+///
+/// # Errors
+/// The failure of one of the members, if none has accepted the order.
+pub async fn order_replacement(
+    volume: &Attachment,
+    member: SegmentId,
+    address: &str,
+    transport: &Transport,
+) -> Result<(), CallError> {
+    let send = async |messenger: &SegmentMember| {
+        let node = NodeClient::new(&messenger.address, transport);
+        let node = node.map_err(|error| CallError::Unreachable(error.to_string()))?;
+        let request = v1::OrderReplacementRequest {
+            context: Some(volume.context(messenger.segment).into()),
+            order: Some(v1::ReplacementOrder {
+                member: uuid_to_wire(member.0),
+                address: address.to_owned(),
+            }),
+        };
+        let reply = within(
+            transport.timeouts.connect,
+            node.segment().order_replacement(request),
+        )
+        .await?;
+        reply
+            .refused
+            .map_or(Ok(()), |refused| Err(CallError::refusal(refused)))
+    };
+    let answers = join_all(volume.membership.members.iter().map(send)).await;
+    answers.into_iter().reduce(Result::or).unwrap_or(Ok(()))
+}

@@ -1,0 +1,201 @@
+//! The healer's requests to nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorum::segment::{CreateRequest, SegmentState};
+use quorum::writer::heal::{Candidate, Condition, MemberView, VolumeView};
+use types::{Membership, NodeName, SegmentId, SegmentMember, Way};
+
+use super::CopyProgress;
+use crate::appender::Shared;
+use crate::channel::NodeClient;
+use crate::probe::{WaitFor, probe_nodes, status};
+use crate::{CallError, NodeAdmin, NodeReport, NodeStatus};
+
+/// How long to wait for the status of a member whose stream has just answered.
+const STATUS_PATIENCE: Duration = Duration::from_secs(2);
+
+pub(super) struct Nodes {
+    shared: Arc<Shared>,
+    /// The addresses of former members, which need not be among the configured ones.
+    former: BTreeSet<String>,
+}
+
+/// Returns the nodes that have answered and take new segments.
+pub fn candidates(reports: &[NodeReport]) -> Vec<Candidate> {
+    let candidate = |report: &NodeReport| {
+        let status = report.status().filter(|status| !status.is_draining)?;
+        Some(Candidate {
+            node: status.node.clone(),
+            az: status.az.clone(),
+            address: report.address.clone(),
+            free_bytes: status.free_bytes,
+        })
+    };
+    reports.iter().filter_map(candidate).collect()
+}
+
+impl Nodes {
+    pub fn new(shared: Arc<Shared>) -> Nodes {
+        Nodes {
+            shared,
+            former: BTreeSet::new(),
+        }
+    }
+
+    /// Notes the members' addresses, in order to retire those that leave.
+    pub fn remember(&mut self, membership: &Membership) {
+        self.former.extend(addresses(membership));
+    }
+
+    /// Returns the view of the members, and the progress of those without pages. Only members whose streams leave a question
+    /// open are asked.
+    pub async fn inspect(&self) -> (VolumeView, BTreeMap<SegmentId, CopyProgress>) {
+        let is_unclear = |member: &MemberView| match member.condition {
+            Condition::Voting => !member.indexed.is_valid(),
+            condition => condition != Condition::Unavailable,
+        };
+        let unclear = self
+            .shared
+            .view()
+            .members
+            .into_iter()
+            .filter(|(_, member)| is_unclear(member));
+        let answers = join_all(unclear.map(|(segment, _)| self.status_of(segment))).await;
+        let answers: BTreeMap<SegmentId, NodeStatus> = answers.into_iter().flatten().collect();
+        let mut view = self.shared.view();
+        let mut copies = BTreeMap::new();
+        for member in &view.membership.members {
+            // Another node at the member's address knows nothing about it.
+            let node = answers
+                .get(&member.segment)
+                .filter(|status| status.node == member.node);
+            let segment = node.and_then(|node| node.segment(member.segment));
+            let seen = view
+                .members
+                .get_mut(&member.segment)
+                .expect("the view has each member");
+            seen.condition = match (seen.condition, node, segment) {
+                (Condition::Damaged, None, _) => Condition::Unavailable,
+                (Condition::Damaged, Some(_), None) => Condition::Missing,
+                (Condition::CatchingUp(_), _, Some(segment)) if segment.is_left_behind => Condition::Damaged,
+                (condition, ..) => condition,
+            };
+            if !seen.indexed.is_valid()
+                && matches!(seen.condition, Condition::Voting | Condition::CatchingUp(_))
+            {
+                let progress = segment.map(|segment| CopyProgress {
+                    copied_bytes: segment.copied_bytes,
+                    total_bytes: segment.copy_bytes,
+                });
+                copies.insert(member.segment, progress.unwrap_or_default());
+            }
+        }
+        (view, copies)
+    }
+
+    async fn status_of(&self, member: SegmentId) -> Option<(SegmentId, NodeStatus)> {
+        let node = self.shared.node_of(member)?;
+        let asking = status(
+            &node,
+            Some(self.shared.attachment().volume),
+            &self.shared.transport.timeouts,
+        );
+        Some((
+            member,
+            tokio::time::timeout(STATUS_PATIENCE, asking).await.ok()?.ok()?,
+        ))
+    }
+
+    /// Asks the configured nodes, those of the members, and those at `more` addresses about the volume.
+    pub async fn survey(&self, mut more: BTreeSet<String>) -> Vec<NodeReport> {
+        let (attachment, transport) = (self.shared.attachment(), &self.shared.transport);
+        more.extend(self.shared.configured.borrow().iter().cloned());
+        more.extend(addresses(&attachment.membership));
+        let nodes = Vec::from_iter(
+            more.iter()
+                .filter_map(|address| NodeClient::new(address, transport).ok()),
+        );
+        probe_nodes(
+            &nodes,
+            Some(attachment.volume),
+            &transport.timeouts,
+            WaitFor::Most,
+        )
+        .await
+    }
+
+    /// Makes a segment that is ready to join. `reports` tell the volume's name and size.
+    pub async fn new_member(
+        &self,
+        candidate: &Candidate,
+        reports: &[NodeReport],
+    ) -> Result<SegmentMember, CallError> {
+        let attachment = self.shared.attachment();
+        let peers = || reports.iter().flat_map(NodeReport::segments);
+        let name = peers().find_map(|peer| peer.volume_name.as_ref());
+        let bytes = peers()
+            .map(|peer| peer.counters.page_store_bytes)
+            .max()
+            .unwrap_or_default();
+        let admin = self.admin(&candidate.address);
+        let segment = admin.new_segment(attachment.volume, name, bytes).await?;
+        let request = CreateRequest {
+            volume: attachment.volume,
+            system_identifier: attachment.facts.system_identifier,
+            membership: attachment.membership,
+            segment,
+        };
+        admin.assign_segment(request).await?;
+        Ok(SegmentMember {
+            segment,
+            node: candidate.node.clone(),
+            az: candidate.az.clone(),
+            address: candidate.address.clone(),
+            way: Way::Joins,
+        })
+    }
+
+    /// Retires the volume's segments that are not members, and returns their nodes. A segment that a later holder has made
+    /// refuses.
+    pub async fn retire_others(&mut self) -> Vec<NodeName> {
+        let attachment = self.shared.attachment();
+        let mut retired = Vec::new();
+        for report in self.survey(self.former.clone()).await {
+            let mut is_done = report.outcome.is_ok();
+            for status in report.segments() {
+                // Without a membership, it may be a later holder's. Its node removes it if it does not get one.
+                let is_new = status.state == SegmentState::Unassigned;
+                if is_new
+                    || status.volume != Some(attachment.volume)
+                    || attachment.membership.member(status.segment).is_some()
+                {
+                    continue;
+                }
+                match self
+                    .admin(&report.address)
+                    .retire_segment(attachment.context(status.segment))
+                    .await
+                {
+                    Ok(()) => retired.push(status.node.clone()),
+                    Err(_) => is_done = false,
+                }
+            }
+            if is_done {
+                self.former.remove(&report.address);
+            }
+        }
+        retired
+    }
+
+    fn admin(&self, address: &str) -> NodeAdmin {
+        NodeAdmin::new(address, &self.shared.transport).expect("the node has answered at this address")
+    }
+}
+
+fn addresses(membership: &Membership) -> impl Iterator<Item = String> {
+    membership.members.iter().map(|member| member.address.clone())
+}

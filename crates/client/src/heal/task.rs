@@ -1,0 +1,219 @@
+//! The task that heals: it looks at the members, asks the planner, and does what the planner decides.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorum::Monotonic;
+use quorum::writer::heal::{Cause, Decision, Planner, Waiting, joint_membership, rank_candidates};
+use tokio::sync::{mpsc, watch};
+use types::{Membership, NodeName, SegmentId, SegmentMember};
+
+use super::nodes::{Nodes, candidates};
+use super::{HealingEvent, HealingProgress};
+use crate::appender::Shared;
+use crate::slots::spread_slots;
+use crate::{Attachment, NodeReport};
+
+/// How often to look at the members.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// How long to pause after a step has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// How often to look for former members whose nodes have come back.
+const RETIRE_EVERY: Duration = Duration::from_mins(1);
+/// How long to try to copy the replication slots before looking at the members again.
+const SLOTS_PATIENCE: Duration = Duration::from_secs(10);
+/// How often to repeat that there is a problem.
+const WARN_EVERY: Duration = Duration::from_mins(10);
+
+type BeforeChange = Box<dyn Fn(&Attachment) -> Result<(), String> + Send + Sync>;
+
+pub(super) struct Task {
+    shared: Arc<Shared>,
+    before_change: BeforeChange,
+    events: mpsc::Sender<HealingEvent>,
+    nodes: Nodes,
+    /// For each node, how many changes in a row with a new member there were taken back. Others are tried first.
+    setbacks: BTreeMap<NodeName, u32>,
+    /// The version of the membership under which former members were last retired, and when.
+    retired: (u64, Instant),
+    /// When a problem was last reported. `None` after a step has succeeded.
+    warned_at: Option<Instant>,
+}
+
+impl Task {
+    pub fn new(shared: Arc<Shared>, before_change: BeforeChange, events: mpsc::Sender<HealingEvent>) -> Task {
+        Task {
+            nodes: Nodes::new(shared.clone()),
+            shared,
+            before_change,
+            events,
+            setbacks: BTreeMap::new(),
+            retired: (0, Instant::now()),
+            warned_at: None,
+        }
+    }
+
+    pub async fn run(
+        mut self,
+        replace_after: watch::Receiver<Option<Duration>>,
+        progress: watch::Sender<HealingProgress>,
+    ) {
+        let origin = Instant::now();
+        let mut planner = Planner::default();
+        let mut pause = INTERVAL;
+        loop {
+            tokio::time::sleep(pause).await;
+            let (view, copies) = self.nodes.inspect().await;
+            let now = Monotonic(origin.elapsed());
+            planner.replace_after = *replace_after.borrow();
+            for (member, address) in std::mem::take(&mut *self.shared.orders.lock()) {
+                planner.order(member, address, now);
+            }
+            let decision = planner.decide(&view, now);
+            if !view.membership.is_joint() && decision != Decision::Wait(Waiting::Membership) {
+                self.retire_former_members(view.membership.version).await;
+            }
+            let outcome = self.carry_out(decision).await;
+            pause = if outcome.is_ok() { INTERVAL } else { RETRY_PAUSE };
+            self.warn(outcome.as_ref().err());
+            progress.send_replace(HealingProgress {
+                activity: outcome.unwrap_or_else(|problem| problem),
+                copies,
+                settled_version: self.retired.0,
+            });
+        }
+    }
+
+    /// Returns the activity, or the problem.
+    async fn carry_out(&mut self, decision: Decision) -> Result<String, String> {
+        match decision {
+            Decision::Healthy => Ok(String::new()),
+            Decision::Wait(waiting) => Ok(waiting.to_string()),
+            Decision::Replace(due) => self.replace(due).await,
+            Decision::Finish(new) => {
+                let joint = self.shared.attachment();
+                let mut transport = self.shared.transport.clone();
+                transport.timeouts.quorum = SLOTS_PATIENCE;
+                let spread = spread_slots(&joint, &transport).await;
+                spread.map_err(|error| {
+                    format!("cannot copy the replication slots to the new members: {error}")
+                })?;
+                self.setbacks.clear();
+                self.propose(new, "the replacement is complete")
+            }
+            Decision::Revert(old) => {
+                for member in self.shared.attachment().membership.members {
+                    if old.member(member.segment).is_none() {
+                        *self.setbacks.entry(member.node).or_default() += 1;
+                    }
+                }
+                self.propose(old, "the replacement is taken back")
+            }
+        }
+    }
+
+    async fn replace(&mut self, due: Vec<(SegmentId, Cause)>) -> Result<String, String> {
+        let ordered = due.iter().filter_map(|(_, cause)| match cause {
+            Cause::Ordered(address) => Some(address.clone()),
+            Cause::Gone | Cause::Unavailable => None,
+        });
+        let reports = self.nodes.survey(ordered.collect()).await;
+        let current = self.shared.attachment().membership;
+        let mut placed = current.members.clone();
+        let (mut replacements, mut steps, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+        for (segment, cause) in due {
+            let old = current
+                .member(segment)
+                .expect("only this task changes the members");
+            match self.place(old, &cause, &placed, &reports).await {
+                Ok(new) => {
+                    steps.push(format!(
+                        "replacing the segment of node {} with a new one on node {}",
+                        old.node, new.node
+                    ));
+                    placed.push(new.clone());
+                    replacements.push((segment, new));
+                }
+                Err(problem) => problems.push(format!(
+                    "cannot replace the segment of node {}: {problem}",
+                    old.node
+                )),
+            }
+        }
+        if replacements.is_empty() {
+            return Err(problems.join("; "));
+        }
+        self.propose(
+            joint_membership(&self.shared.attachment().membership, replacements),
+            &steps.join("; "),
+        )
+    }
+
+    /// Makes a segment in place of `old` on the best node that takes it.
+    async fn place(
+        &self,
+        old: &SegmentMember,
+        cause: &Cause,
+        members: &[SegmentMember],
+        reports: &[NodeReport],
+    ) -> Result<SegmentMember, String> {
+        let candidates = candidates(reports);
+        let mut ranked = rank_candidates(old, cause, members, &candidates);
+        if ranked.is_empty() {
+            return Err(cause.lack_of_node(old));
+        }
+        ranked.sort_by_key(|candidate| self.setbacks.get(&candidate.node));
+        let mut problems = Vec::new();
+        for candidate in ranked {
+            match self.nodes.new_member(candidate, reports).await {
+                Ok(member) => return Ok(member),
+                Err(error) => problems.push(format!("{} {error}", candidate.node)),
+            }
+        }
+        Err(problems.join("; "))
+    }
+
+    fn propose(&mut self, membership: Membership, step: &str) -> Result<String, String> {
+        let mut attachment = self.shared.attachment();
+        self.nodes.remember(&attachment.membership);
+        attachment.membership = membership;
+        (self.before_change)(&attachment)
+            .map_err(|error| format!("cannot change the membership: {error}"))?;
+        let version = attachment.membership.version;
+        self.shared
+            .count_under(attachment.membership)
+            .expect("new members have answered at their addresses");
+        self.emit(HealingEvent::Step(format!("{step} (membership {version})")));
+        Ok(step.to_owned())
+    }
+
+    /// The membership must have one set and be persisted. No later one can then name a segment that it does not name.
+    async fn retire_former_members(&mut self, version: u64) {
+        if self.retired.0 == version && self.retired.1.elapsed() < RETIRE_EVERY {
+            return;
+        }
+        for node in self.nodes.retire_others().await {
+            self.emit(HealingEvent::Step(format!(
+                "node {node} has retired a segment that is not a member"
+            )));
+        }
+        self.retired = (version, Instant::now());
+    }
+
+    fn warn(&mut self, problem: Option<&String>) {
+        match problem {
+            None => self.warned_at = None,
+            Some(_) if self.warned_at.is_some_and(|at| at.elapsed() < WARN_EVERY) => {}
+            Some(problem) => {
+                self.warned_at = Some(Instant::now());
+                self.emit(HealingEvent::Problem(problem.clone()));
+            }
+        }
+    }
+
+    fn emit(&self, event: HealingEvent) {
+        // Healing does not wait for its log.
+        let _ = self.events.try_send(event);
+    }
+}

@@ -1,0 +1,161 @@
+//! `quorumctl node replace` and `drain`: moves a node's segments to other nodes.
+//!
+//! The holder of each volume does the work: its server, or else this process. Both get the same order through the segments.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use client::{ClientConfig, Maintenance, NodeAdmin, candidates, observe_volume, order_replacement};
+use quorum::writer::heal::{Candidate, Cause, rank_candidates};
+use types::{Membership, SegmentMember};
+
+use super::heal::{Outcome, POLL, Progress, find, is_well, memberships, probe_with_members, show_events};
+use crate::invocation::Invocation;
+use crate::output::bytes;
+
+/// How often to check whether the volume's server has gone.
+const HOLDER_POLL: Duration = Duration::from_secs(15);
+/// How long to wait for the holder to begin.
+const BEGIN_PATIENCE: Duration = Duration::from_secs(60);
+/// How many memberships may pass before the replacement is given up. Each attempt takes two.
+const MAX_CHANGES: u64 = 8;
+
+/// Marks a node as draining and moves its segments, or removes the mark.
+pub async fn drain(invocation: &Invocation<'_>, node: &str, is_undone: bool) -> Result<bool> {
+    let config = invocation.config()?;
+    let reports = probe_with_members(&config).await?;
+    let named = reports
+        .iter()
+        .find(|report| report.status().is_some_and(|status| status.node.0 == node));
+    let report = named.with_context(|| {
+        format!("no node named {node} answers; for a dead one, use: quorumctl node replace")
+    })?;
+    let admin = NodeAdmin::new(&report.address, &config.transport)?;
+    admin
+        .set_draining(!is_undone)
+        .await
+        .with_context(|| format!("node {node}"))?;
+    let outcomes = if is_undone {
+        Vec::new()
+    } else {
+        move_all(config, node, None).await?
+    };
+    Outcome::print(invocation, &outcomes)
+}
+
+/// Moves the segments of a node, which need not answer.
+pub async fn replace(invocation: &Invocation<'_>, node: &str, with: Option<&str>) -> Result<bool> {
+    let outcomes = move_all(invocation.config()?, node, with).await?;
+    ensure!(
+        !outcomes.is_empty(),
+        "no volume has a member on a node named {node}"
+    );
+    Outcome::print(invocation, &outcomes)
+}
+
+async fn move_all(mut config: ClientConfig, node: &str, with: Option<&str>) -> Result<Vec<Outcome>> {
+    if let Some(address) = with.filter(|address| config.nodes.iter().all(|known| known != address)) {
+        config
+            .nodes
+            .extend(ClientConfig::parse(address).context("--with")?.nodes);
+    }
+    let mut outcomes = Vec::new();
+    for (volume, membership) in memberships(&probe_with_members(&config).await?) {
+        config.volume = Some(volume);
+        if let Some(old) = membership.members.iter().find(|member| member.node.0 == node) {
+            outcomes.push(Outcome::of(
+                volume,
+                move_member(&config, &membership, old, with).await,
+            ));
+        }
+    }
+    Ok(outcomes)
+}
+
+async fn choose_node(
+    config: &ClientConfig,
+    membership: &Membership,
+    old: &SegmentMember,
+    with: Option<&str>,
+) -> Result<Candidate> {
+    let candidates = candidates(&probe_with_members(config).await?);
+    let cause = with.map_or(Cause::Unavailable, |address| Cause::Ordered(address.to_owned()));
+    // An interrupted command may have left its new member joining.
+    let members = Vec::from_iter(membership.old_set().cloned());
+    match rank_candidates(old, &cause, &members, &candidates).first() {
+        Some(best) => Ok((*best).clone()),
+        None => bail!(cause.lack_of_node(old)),
+    }
+}
+
+async fn move_member(
+    config: &ClientConfig,
+    before: &Membership,
+    old: &SegmentMember,
+    with: Option<&str>,
+) -> Result<String> {
+    let target = choose_node(config, before, old, with).await?;
+    let mut maintenance = Maintenance::begin(config, None).await?;
+    let (mut holder_checked, mut idle_since) = (Instant::now(), Instant::now());
+    let mut progress = Progress::new();
+    loop {
+        maintenance.take_if(|maintenance| maintenance.is_over());
+        if let Some(maintenance) = &mut maintenance {
+            show_events(maintenance)?;
+        } else if holder_checked.elapsed() > HOLDER_POLL {
+            maintenance = Maintenance::begin(config, None).await?;
+            holder_checked = Instant::now();
+        }
+        let volume = observe_volume(config).await?;
+        let membership = &volume.membership;
+        let has_left = membership.member(old.segment).is_none();
+        if has_left || membership.is_joint() {
+            idle_since = Instant::now();
+        }
+        if !has_left {
+            ensure!(
+                idle_since.elapsed() < BEGIN_PATIENCE && membership.version < before.version + MAX_CHANGES,
+                "the segment was not moved to node {}: it needs room there, and four other members with pages; see the writer's log",
+                target.node
+            );
+            order_replacement(&volume, old.segment, &target.address, &config.transport)
+                .await
+                .context("a storage node")?;
+        }
+        let mut joined = membership
+            .members
+            .iter()
+            .filter(|member| before.old_set().all(|was| was.segment != member.segment));
+        if let Some(new) = joined
+            .clone()
+            .find(|member| member.node == target.node)
+            .or(joined.next())
+        {
+            let reports = client::probe(&ClientConfig {
+                nodes: vec![new.address.clone()],
+                ..config.clone()
+            })
+            .await?;
+            let status = find(&reports, new.segment);
+            let is_settled = maintenance
+                .as_ref()
+                .is_none_or(|own| own.healer.progress().settled_version == membership.version);
+            if has_left && is_settled && status.is_some_and(is_well) {
+                return Ok(format!(
+                    "moved from {} to {} ({})",
+                    old.node, new.node, new.address
+                ));
+            }
+            let (copied, total) = status.map_or((0, 0), |status| (status.copied_bytes, status.copy_bytes));
+            progress.show(format!(
+                "{} has copied {} of {}",
+                new.node,
+                bytes(copied),
+                bytes(total)
+            ))?;
+        } else if has_left {
+            return Ok(format!("{} has left", old.node));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}

@@ -1,0 +1,146 @@
+//! A node loses its directory: the time until six members vote again, the rate at which its pages are copied, and the commits
+//! beside the copy. Then the throughput with one dead and one slow node.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use super::figure::{Figures, median, quantile};
+use super::import::cluster_to_import;
+use super::kernel::bytes_below;
+use super::psql::{latencies_ms, number, pgbench, pgbench_command, psql};
+use super::setup::{Bench, Rig, copy_tree};
+use crate::report;
+
+const CLIENTS: u32 = 4;
+const POLL: Duration = Duration::from_millis(100);
+const PATIENCE: Duration = Duration::from_hours(1);
+const SLOW: &str = "--test-append-delay-ms=50";
+const UNHEALED: &str = "SELECT count(*) FROM quorum.healing";
+
+pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    let mut rig = cluster_to_import(bench)?;
+    rig.server.start()?;
+    psql(&rig.server, "CREATE EXTENSION pg_quorum")?;
+    let (mut normal, mut beside) = (Vec::new(), Vec::new());
+    let mut rounds = Vec::new();
+    for round in 1..=bench.options.rounds {
+        for _ in 0..bench.options.seconds {
+            normal.extend(commits_of_a_second(&rig)?);
+        }
+        let old = psql(
+            &rig.server,
+            "SELECT segment FROM quorum.segments WHERE node = 'az1-1'",
+        )?;
+        kill_node(&mut rig, 0)?;
+        let data = rig.nodes[0].data();
+        let disk_rate = local_copy_rate(&rig, &data)?;
+        std::fs::remove_dir_all(&data)?;
+        start_node(bench, &mut rig, 0, &[])?;
+        let [votes, healed] = std::thread::scope(|scope| {
+            let watcher = scope.spawn(|| seconds_to_heal(&rig, old.trim()));
+            while !watcher.is_finished() {
+                beside.extend(commits_of_a_second(&rig)?);
+            }
+            watcher.join().expect("the watcher does not panic")
+        })?;
+        let megabytes = bytes_below(&data)? / 1e6;
+        report::detail(&format!(
+            "round {round}: votes after {votes:.1} s, {megabytes:.0} MB after {healed:.1} s"
+        ));
+        rounds.push([votes, megabytes / healed, disk_rate]);
+    }
+    let [votes, rate, disk_rate] =
+        std::array::from_fn(|kind| median(rounds.iter().map(|round| round[kind]).collect()));
+    figures.report(
+        &format!("heal_{}_gb_until_six_vote", bench.options.import_gb),
+        votes,
+        "s",
+    )?;
+    figures.compare("heal_copy", rate, disk_rate, "MB/s")?;
+    figures.compare(
+        "heal_commit_p99",
+        quantile(&mut beside, 99),
+        quantile(&mut normal, 99),
+        "ms",
+    )?;
+    degraded(bench, &mut rig, figures)
+}
+
+fn commits_of_a_second(rig: &Rig) -> Result<Vec<f64>> {
+    latencies_ms(
+        &rig.server,
+        &mut pgbench_command(&rig.server, CLIENTS, 1),
+        rig.root(),
+    )
+}
+
+/// Returns the rate of `cp` and `sync` for a node's directory beside the same load, in MB/s.
+fn local_copy_rate(rig: &Rig, data: &Path) -> Result<f64> {
+    let copy = rig.root().join("copy");
+    let seconds = std::thread::scope(|scope| {
+        let copying = scope.spawn(|| {
+            let began = Instant::now();
+            copy_tree(&rig.server, data, &copy)?;
+            deployment::run(Command::new("find").arg(&copy).args(["-exec", "sync", "{}", "+"]))?;
+            anyhow::Ok(began.elapsed().as_secs_f64())
+        });
+        while !copying.is_finished() {
+            commits_of_a_second(rig)?;
+        }
+        copying.join().expect("the copy does not panic")
+    })?;
+    std::fs::remove_dir_all(&copy)?;
+    Ok(bytes_below(data)? / 1e6 / seconds)
+}
+
+/// Returns the times until the member `old` has left, and until its replacement has the pages.
+fn seconds_to_heal(rig: &Rig, old: &str) -> Result<[f64; 2]> {
+    let began = Instant::now();
+    wait_for_zero(
+        rig,
+        &format!("SELECT count(*) FROM quorum.segments WHERE segment = '{old}'"),
+    )?;
+    let votes = began.elapsed().as_secs_f64();
+    wait_for_zero(rig, UNHEALED)?;
+    Ok([votes, began.elapsed().as_secs_f64()])
+}
+
+fn wait_for_zero(rig: &Rig, query: &str) -> Result<()> {
+    let deadline = Instant::now() + PATIENCE;
+    while number(&rig.server, query)? > 0.0 {
+        ensure!(Instant::now() < deadline, "the volume does not heal");
+        std::thread::sleep(POLL);
+    }
+    Ok(())
+}
+
+fn degraded(bench: &Bench<'_>, rig: &mut Rig, figures: &mut Figures) -> Result<()> {
+    let (mut normal, mut degraded) = (Vec::new(), Vec::new());
+    for _ in 0..bench.options.rounds {
+        normal.push(pgbench(&rig.server, CLIENTS, bench.options.seconds)?.tps);
+        kill_node(rig, 0)?;
+        kill_node(rig, 2)?;
+        start_node(bench, rig, 2, &[SLOW])?;
+        degraded.push(pgbench(&rig.server, CLIENTS, bench.options.seconds)?.tps);
+        kill_node(rig, 2)?;
+        start_node(bench, rig, 0, &[])?;
+        start_node(bench, rig, 2, &[])?;
+        wait_for_zero(rig, UNHEALED)?;
+    }
+    figures.compare("one_dead_one_slow", median(degraded), median(normal), "tps")
+}
+
+fn kill_node(rig: &mut Rig, index: usize) -> Result<()> {
+    rig.processes[index].kill()?;
+    rig.processes[index].wait()?;
+    Ok(())
+}
+
+fn start_node(bench: &Bench<'_>, rig: &mut Rig, index: usize, flags: &[&str]) -> Result<()> {
+    let flags = flags.iter().map(ToString::to_string).collect();
+    rig.processes[index] = rig.nodes[index].start(&bench.binaries, &bench.account, &flags)?;
+    Ok(())
+}
