@@ -330,19 +330,25 @@ fn nodes_keep_the_log_for_a_slot_until_it_is_dropped() {
         let entries = fs::read_dir(cluster.nodes[node].segment_dir().join("log")).expect("list the log");
         entries.flatten().map(|entry| entry.file_name()).min()
     };
-    let first = first_file(&cluster, 0);
+    cluster.wait_until_caught_up();
+    let first: Vec<_> = (0..6).map(|node| first_file(&cluster, node)).collect();
     // More than one file of a node's log.
     let much = "SELECT pg_logical_emit_message(false, '', repeat('x', 1 << 20)) FROM generate_series(1, 70)";
-    run(&mut client, &["INSERT INTO t VALUES (1)", much]);
+    run(
+        &mut client,
+        &["INSERT INTO t VALUES (1)", much, "INSERT INTO t VALUES (2)"],
+    );
     let end = parse_lsn(&sql::value(&mut client, "SELECT pg_current_wal_lsn()")).expect("an LSN");
-    sql::execute(&mut client, "INSERT INTO t VALUES (2)");
-    sleep(Duration::from_millis(500)); // for the nodes to receive the read point
-    cluster.burn_compute();
+    // A node turns all earlier log into pages before it copies a database. It goes only as far as the writer's read point,
+    // which arrives with a later heartbeat, so the writer must stay until then.
+    sql::execute(&mut client, "CREATE DATABASE copied STRATEGY FILE_COPY");
     wait_for("no node needs the log for its pages", PATIENCE, || {
-        sleep(Duration::from_millis(500));
         cluster.status().iter().all(|node| node.applied_lsn >= end)
     });
-    sleep(Duration::from_millis(2500)); // for a trim
+    cluster.burn_compute();
+    // Nodes try to trim every two seconds. An attempt that removes nothing leaves no trace to wait for.
+    sleep(Duration::from_millis(2500));
+    assert!((0..6).all(|node| first_file(&cluster, node) == first[node]));
     let mut client = start_elsewhere(&mut cluster);
     assert_eq!(consume(&mut client), "1, 2");
 
@@ -352,7 +358,7 @@ fn nodes_keep_the_log_for_a_slot_until_it_is_dropped() {
     wait_for(
         "all nodes trim, even the one that missed the drop",
         PATIENCE,
-        || (0..6).all(|node| first_file(&cluster, node) != first),
+        || (0..6).all(|node| first_file(&cluster, node) != first[node]),
     );
 }
 
