@@ -249,6 +249,10 @@ impl Cluster {
         let address = format!("127.0.0.1:{}", replica.port);
         deployment::capture(self.quorumctl().args(["failover", "--to", &address]))
             .expect("quorumctl failover");
+        // The nodes may list the writer before it accepts sessions.
+        crate::wait_for("the new writer answers", Duration::from_secs(60), || {
+            Client::connect(&replica.uri(), postgres::NoTls).is_ok()
+        });
         std::mem::replace(&mut self.server, replica)
     }
 
@@ -446,6 +450,14 @@ impl Cluster {
     /// Pauses a node with SIGSTOP: it neither receives nor sends anything, but keeps what it has.
     pub fn pause_node(&self, index: usize) {
         self.signal_node(index, Signal::STOP);
+        let Some(child) = &self.processes[index] else {
+            return;
+        };
+        // The other threads go on until the one that receives the signal has had a core.
+        let path = format!("/proc/{}/status", child.id());
+        while std::fs::read_to_string(&path).is_ok_and(|status| status.contains("State:\tR")) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     pub fn resume_node(&self, index: usize) {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use deployment::{Server, Settings, ShutdownMode, capture};
 use pg_quorum_tests::cluster::{Cluster, Plan, parse_lsn};
 use pg_quorum_tests::ports::free_ports;
+use pg_quorum_tests::replica::wait_until;
 use pg_quorum_tests::{sql, wait_for};
 use postgres::Client;
 
@@ -21,7 +22,8 @@ fn plan() -> Plan {
         .with("autovacuum", "off")
         .with("max_prepared_transactions", 2)
         .with("pg_quorum.max_unshipped_wal", "64MB")
-        .with("pg_quorum.shutdown_timeout", "2s");
+        // A stall of the machine is no reason to refuse a statement here.
+        .with("pg_quorum.stale_reads_timeout", 0);
     Plan {
         node_flags: ["--lease-ms=500", "--log-retention-bytes=0"]
             .map(str::to_owned)
@@ -38,6 +40,7 @@ fn start(name: &str) -> (Cluster, Client) {
     let mut client = cluster.connect();
     sql::execute(&mut client, TABLE);
     create_slot(&mut client, "s");
+    cluster.wait_until_caught_up();
     (cluster, client)
 }
 
@@ -159,7 +162,7 @@ fn subscriber_misses_nothing_over_a_failover() {
         &mut client,
         &["SET synchronous_commit = off", "INSERT INTO t VALUES (6)"],
     );
-    sleep(Duration::from_millis(700));
+    sleep(Duration::from_millis(700)); // time in which the row must not reach the subscriber
     cluster.burn_compute();
     (0..6).for_each(|node| cluster.start_node(node));
 
@@ -330,7 +333,6 @@ fn nodes_keep_the_log_for_a_slot_until_it_is_dropped() {
         let entries = fs::read_dir(cluster.nodes[node].segment_dir().join("log")).expect("list the log");
         entries.flatten().map(|entry| entry.file_name()).min()
     };
-    cluster.wait_until_caught_up();
     let first: Vec<_> = (0..6).map(|node| first_file(&cluster, node)).collect();
     // More than one file of a node's log.
     let much = "SELECT pg_logical_emit_message(false, '', repeat('x', 1 << 20)) FROM generate_series(1, 70)";
@@ -500,9 +502,20 @@ fn stop_in_time(cluster: &Cluster) {
 #[test]
 fn without_a_quorum_a_slot_waits_and_a_stop_ends() {
     let (mut cluster, mut client) = start("slots-no-quorum");
+    run(
+        &mut client,
+        &[
+            "ALTER SYSTEM SET pg_quorum.shutdown_timeout = '2s'",
+            "SELECT pg_reload_conf()",
+        ],
+    );
     let spawn = |cluster: &Cluster, statement: &'static str| {
         let mut client = cluster.connect();
-        std::thread::spawn(move || client.batch_execute(statement))
+        let pid = sql::value(&mut client, "SELECT pg_backend_pid()");
+        let thread = std::thread::spawn(move || client.batch_execute(statement));
+        let has_begun = format!("SELECT query ~ 'slot' FROM pg_stat_activity WHERE pid = {pid}");
+        wait_until(&mut cluster.connect(), &has_begun);
+        thread
     };
     sql::execute(
         &mut client,
@@ -517,7 +530,6 @@ fn without_a_quorum_a_slot_waits_and_a_stop_ends() {
 
     cluster.pause_node(0);
     let dropping = spawn(&cluster, "SELECT pg_drop_replication_slot('s')");
-    sleep(Duration::from_millis(300));
     stop_in_time(&cluster);
     assert!(dropping.join().expect("join").is_err());
     cluster.resume_node(0);

@@ -68,7 +68,7 @@ fn a_woken_writer_acknowledges_nothing_and_answers_nothing_old() {
             .err()
             .expect("no new session"),
     );
-    let both = uri_of_all([&former, &group.cluster.server], "read-write");
+    let both = uri_of_all([&former, &group.cluster.server], "read-write") + "&connect_timeout=60";
     assert_eq!(
         psql(&former, &both, "SELECT a FROM t").expect("libpq tries the next host"),
         "1"
@@ -132,8 +132,11 @@ fn without_a_quorum_no_replica_takes_over_and_no_server_is_frozen() {
         .sockets()
         .join(format!(".s.PGSQL.{}", writer.port));
     assert!(TcpStream::connect(("127.0.0.1", writer.port)).is_err() && !socket.exists());
+    // With a quorum, the replica would be right to succeed a writer that takes some seconds to attach.
+    group.replicas[0].signal_everything(Signal::STOP);
     down.into_iter().for_each(|node| group.cluster.start_node(node));
     wait_until(&writer, "NOT pg_is_in_recovery()");
+    group.replicas[0].signal_everything(Signal::CONT);
     let directories = sql::value(&mut group.cluster.connect(), "SHOW unix_socket_directories");
     assert_eq!(socket.exists(), !directories.is_empty());
     group.wait_until_all_follow();

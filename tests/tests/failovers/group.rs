@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use deployment::{Server, Settings, capture};
 use pg_quorum_tests::cluster::{Cluster, Plan};
-use pg_quorum_tests::{sql, wait_for};
+use pg_quorum_tests::{is_full, sql, wait_for};
 use postgres::{Client, NoTls};
 
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -21,12 +21,20 @@ pub struct Group {
 impl Group {
     /// Starts a writer with priority 1, and replicas with these priorities. The table `t` has one row, with `a = 0`.
     pub fn start(name: &str, priorities: &[u16]) -> Group {
-        let mut cluster = Cluster::nodes_only(name, Plan::default());
+        Group::start_with(name, priorities, Plan::default())
+    }
+
+    pub fn start_with(name: &str, priorities: &[u16], mut plan: Plan) -> Group {
+        if !is_full() {
+            // Other suites run on the same machine, and a stall must not cause a failover.
+            plan.settings = plan.settings.with("pg_quorum.lease", "3s");
+        }
+        let mut cluster = Cluster::nodes_only(name, plan);
         cluster.make_cluster();
         // The replicas have the other form of a connection string.
         let follows = Settings::default().with("primary_conninfo", cluster.server.uri());
         cluster.server.configure(&follows).expect("write postgresql.conf");
-        cluster.start_server();
+        start(&cluster.server);
         sql::execute(
             &mut cluster.connect(),
             "CREATE EXTENSION pg_quorum; CREATE TABLE t AS SELECT 0 AS a",
@@ -88,8 +96,10 @@ impl Group {
     }
 }
 
+/// Starts a server and waits until it answers. A writer does so only when its lease has been confirmed.
 pub fn start(server: &Server) {
     server.start().unwrap_or_else(|error| panic!("{error:#}"));
+    wait_until(server, "true");
 }
 
 pub fn log(server: &Server) -> String {

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::TcpStream;
+use std::process::Command;
 
 use deployment::{Server, ShutdownMode, Signal, capture, kill};
 use pg_quorum_tests::cluster::Cluster;
@@ -31,11 +32,15 @@ fn pg_ctl_promote_takes_the_volume_with_commits_that_did_not_wait() {
     let mut reader = sql::connect(&group.replicas[0].uri());
     let walwriter = group.cluster.worker("walwriter");
     // Nothing but the handover flushes the commit below.
-    wait_until(
-        &group.cluster.server,
-        "wait_event = 'WalWriterMain' FROM pg_stat_activity WHERE backend_type = 'walwriter'",
-    );
-    kill(walwriter, Signal::STOP);
+    let wait_event = format!("SELECT wait_event FROM pg_stat_activity WHERE pid = {walwriter}");
+    wait_for("the walwriter is stopped without a lock", PATIENCE, || {
+        kill(walwriter, Signal::STOP);
+        let is_idle = sql::value(&mut writer, &wait_event) == "WalWriterMain";
+        if !is_idle {
+            kill(walwriter, Signal::CONT);
+        }
+        is_idle
+    });
     sql::execute(&mut writer, "UPDATE t SET a = 1");
     promote(&group.replicas[0]);
     kill(walwriter, Signal::CONT);
@@ -114,6 +119,8 @@ fn sql_the_tool_and_metrics_show_the_replicas() {
 fn a_writer_keeps_the_volume_over_a_restart_and_loses_it_if_it_stays_away() {
     let mut group = Group::start("stopped-writer", &[1, 9]);
     let writer = group.cluster.server.clone();
+    // A restart syncs the file system, including what other suites have written, and replicas wait only for some seconds.
+    capture(Command::new("sync").arg("--file-system").arg(&writer.pgdata)).expect("sync");
     writer.stop(ShutdownMode::Fast).expect("pg_ctl stop");
     start(&writer);
     group.wait_until_all_follow();

@@ -44,6 +44,11 @@ impl Pair {
         let replica = cluster.create_replica();
         start(&replica);
         let pair = Pair { cluster, replica };
+        // Until then, the replica gets its log from `restore_command`.
+        replica::wait_until(
+            &mut pair.cluster.connect(),
+            "SELECT count(*) = 1 FROM pg_stat_replication WHERE state = 'streaming'",
+        );
         pair.catch_up();
         pair
     }

@@ -129,6 +129,8 @@ fn a_node_that_missed_a_takeover_serves_no_page_of_the_new_log() {
     };
     let link = processes.into_iter().find(is_link).expect("a link worker");
 
+    // Otherwise the log of the rehearsal could pass for the tail.
+    pair.wait_until_nodes_know_the_end();
     (1..6).for_each(|node| pair.cluster.kill_node(node));
     let lost = std::thread::spawn(move || writer.batch_execute(tail));
     wait_for("one node has the tail", PATIENCE, || {

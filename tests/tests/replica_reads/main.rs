@@ -16,9 +16,10 @@ use std::time::{Duration, Instant};
 use deployment::{Server, Settings, ShutdownMode};
 use parking_lot::Mutex;
 use pg_quorum_tests::cluster::{Cluster, Plan};
-use pg_quorum_tests::replica::{assert_is_conflict, catch_up, connect, content};
-use pg_quorum_tests::{is_full, sql};
+use pg_quorum_tests::replica::{assert_is_conflict, connect, content};
+use pg_quorum_tests::{is_full, sql, wait_for};
 use postgres::Client;
+use postgres::error::SqlState;
 
 use self::history::TableHistory;
 use self::reader::SCANS;
@@ -103,7 +104,7 @@ fn run(load: &Load) {
     sql::execute(&mut writer, "SELECT pg_reload_conf()");
     for replica in [&staying, &restarting] {
         replica.start().expect("start a replica");
-        catch_up(&mut writer, &mut connect(replica));
+        catch_up(&mut writer, replica);
     }
     std::thread::scope(|scope| {
         let threads = [
@@ -133,12 +134,22 @@ fn run(load: &Load) {
         run.missing_events()
     );
     for replica in [&staying, &restarting] {
-        let mut reader = connect(replica);
-        catch_up(&mut writer, &mut reader);
-        assert_eq!(content(&mut reader), content(&mut writer));
+        catch_up(&mut writer, replica);
+        assert_eq!(content(&mut connect(replica)), content(&mut writer));
         let log = std::fs::read_to_string(&replica.log).expect("read the replica's log");
         assert!(!log.contains("reinitializing"), "a replica has crashed:\n{log}");
     }
+}
+
+/// Waits until the replica has replayed the writer's log. Each check has its own session, because redo may end it.
+fn catch_up(writer: &mut Client, replica: &Server) {
+    let end = sql::value(writer, "SELECT pg_logical_emit_message(true, 'catch up', '')");
+    let query = format!("SELECT pg_last_wal_replay_lsn() >= '{end}'");
+    wait_for("the replica has caught up", PATIENCE, || {
+        let row = connect(replica).query_one(&query, &[]);
+        row.inspect_err(assert_is_conflict_or_end)
+            .is_ok_and(|row| row.get(0))
+    });
 }
 
 fn create_servers(load: &Load) -> (Cluster, [Server; 2]) {
@@ -146,6 +157,8 @@ fn create_servers(load: &Load) -> (Cluster, [Server; 2]) {
         .with("shared_buffers", "1MB")
         .with("pg_quorum.cache_size", "4MB")
         .with("autovacuum", "off")
+        // A stall of the machine must not make the writer refuse a statement.
+        .with("pg_quorum.lease", "5min")
         .with("jit", "off")
         .with("max_wal_size", "128MB")
         .with("wal_receiver_status_interval", "1s");
@@ -300,8 +313,12 @@ impl Run<'_> {
 }
 
 /// A conflict may end the session, and the client does not always receive the reason. A crash shows in the replica's log.
+/// Redo holds the locks of all of the writer's sessions, so a reader of two tables can also be in a deadlock with it.
 fn assert_is_conflict_or_end(error: &postgres::Error) {
-    if error.as_db_error().is_some() {
+    if error
+        .code()
+        .is_some_and(|code| *code != SqlState::T_R_DEADLOCK_DETECTED)
+    {
         assert_is_conflict(error);
     }
 }
