@@ -34,6 +34,7 @@ static MAX_UNINDEXED_MB: GucSetting<i32> = GucSetting::<i32>::new(32);
 static STALE_READS_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(600);
 static LEASE_MS: GucSetting<i32> = GucSetting::<i32>::new(1500);
 static FAILOVER_PRIORITY: GucSetting<i32> = GucSetting::<i32>::new(1);
+static TAKEOVER_CACHE_TIME_MS: GucSetting<i32> = GucSetting::<i32>::new(150);
 static FOLLOW_WRITER: GucSetting<bool> = GucSetting::<bool>::new(true);
 static ADVERTISE_HOST: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static CACHE_SIZE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
@@ -247,6 +248,16 @@ fn define_for_failovers() {
         GucContext::Sighup,
         GucFlags::default(),
     );
+    GucRegistry::define_int_guc(
+        c"pg_quorum.takeover_cache_time",
+        c"How long a replica that becomes the writer may take to move its shared buffers to the local page cache.",
+        c"The most used pages come first. With 0, the new writer begins with an empty cache.",
+        &TAKEOVER_CACHE_TIME_MS,
+        0,
+        5000,
+        GucContext::Sighup,
+        GucFlags::UNIT_MS,
+    );
     GucRegistry::define_bool_guc(
         c"pg_quorum.follow_writer",
         c"Replaces host and port in primary_conninfo with those of the volume's current writer.",
@@ -263,6 +274,10 @@ fn define_for_failovers() {
         GucContext::Postmaster,
         GucFlags::default(),
     );
+}
+
+pub fn takeover_cache_time() -> Duration {
+    Duration::from_millis(TAKEOVER_CACHE_TIME_MS.get().unsigned_abs().into())
 }
 
 pub fn lease() -> Duration {

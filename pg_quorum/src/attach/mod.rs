@@ -26,6 +26,7 @@ mod last_lease;
 mod open_replica;
 mod open_volume;
 mod own_report;
+mod replica_pages;
 mod report;
 mod room;
 mod slots;
@@ -47,7 +48,7 @@ use types::VolumeId;
 use crate::pg::control_file::{CONTROL_FILE_BYTES, publish};
 use crate::pg::fork::{ChildEnd, pause, run_in_child};
 use crate::pg::listeners::SuspendedListeners;
-use crate::pg::{config, presence_file, server};
+use crate::pg::{config, left_buffers, presence_file, server};
 use crate::shared::{self, LinkState, SegmentStatus};
 
 pub use own_report::own_report;
@@ -136,6 +137,7 @@ pub fn attach(occasion: Occasion) {
     if let Err(failure) = attached.and(resumed) {
         report_failure(failure, PgLogLevel::FATAL);
     }
+    left_buffers::before_next_restart(replica_pages::save);
 }
 
 fn attach_in_any_role(occasion: Occasion) -> Result<()> {
@@ -145,7 +147,9 @@ fn attach_in_any_role(occasion: Occasion) -> Result<()> {
         let settings = AttachSettings::current(occasion, takes_over)?;
         let is_replica = settings.is_replica;
         let may_be_replica = settings.can_follow || pgdata::starts_as_replica(&pgdata);
-        let Err(failure) = try_attach(settings) else {
+        let outcome = try_attach(settings);
+        drop(replica_pages::take()); // the child has inherited them
+        let Err(failure) = outcome else {
             return Ok(());
         };
         if std::mem::take(&mut takes_over) && may_be_replica {

@@ -19,7 +19,7 @@ use super::report::Reporter;
 use super::slots::{self, SlotsTask};
 use super::stages::Stages;
 use super::wal::rebuild;
-use super::{AttachSettings, warm};
+use super::{AttachSettings, replica_pages, warm};
 use crate::cache::{Crash, Kept};
 use crate::pg::presence_file;
 
@@ -46,7 +46,7 @@ pub async fn open_volume(
     let slots_task = SlotsTask::spawn(attachment.clone(), transport.clone());
     let layout = Layout::new(&settings.pgdata, &attachment.facts);
     let place = TablespacePlace::AsRecorded(attachment.volume);
-    let image = build_directory(
+    let mut image = build_directory(
         &layout,
         &attachment,
         place,
@@ -74,6 +74,12 @@ pub async fn open_volume(
     rebuild(&layout, &attachment, wal_start, record.end, transport).await?;
     pgdata::rebuild_mappings(&layout, attachment.facts, &durable.slots, wal_start..record.end)?;
     stages.end("WAL");
+    if image.left == Left::Nothing
+        && let Some(pages) = replica_pages::take()
+    {
+        image.left = Left::OfAReplica(pages.keep(&layout, &image.built, &attachment, reporter)?);
+        stages.end("the replica's pages");
+    }
     if image.left == Left::All {
         control.set_unlogged_lsn(local_control.unlogged_lsn());
     }
@@ -116,6 +122,7 @@ pub fn check_limits(settings: &AttachSettings, built: &Built) -> Result<()> {
 pub enum Left {
     Nothing,
     OfACrash(Kept),
+    OfAReplica(Kept),
     All,
 }
 
@@ -128,6 +135,7 @@ impl std::fmt::Display for Left {
                 "{} local pages are kept, {} are not",
                 kept.pages, kept.void_pages
             ),
+            Left::OfAReplica(kept) => write!(f, "{} of the replica's pages are kept", kept.pages),
             Left::All => f.write_str("local pages are kept"),
         }
     }

@@ -61,6 +61,16 @@ impl Disk {
             free_bytes: found.f_bavail * found.f_frsize,
         })
     }
+
+    /// The number of pages that still fit besides the space that must stay free.
+    pub fn room_pages(self) -> u64 {
+        let reserve = reserve_bytes(self, self.device == wal_device());
+        self.free_bytes.saturating_sub(reserve) / BLOCK_SIZE as u64
+    }
+}
+
+fn wal_device() -> Device {
+    std::fs::metadata("pg_wal").map_or(0, |directory| directory.dev())
 }
 
 /// The directory of a tablespace's files, relative to PGDATA, which is every process's working directory.
@@ -99,7 +109,7 @@ pub struct Measured {
 pub fn measure() -> Vec<Measured> {
     let mut devices = Vec::new();
     let mut measured = Vec::new();
-    let wal_device = std::fs::metadata("pg_wal").map_or(0, |directory| directory.dev());
+    let wal_device = wal_device();
     let known = table().tablespaces().filter_map(|(spc, _)| spc);
     for spc in known.chain([DEFAULT_TABLESPACE]) {
         let Ok(disk) = Disk::of_tablespace(spc) else {

@@ -14,6 +14,7 @@ pub mod free_space;
 pub mod futex;
 pub mod interrupts;
 pub mod layouts;
+pub mod left_buffers;
 pub mod light_checkpoint;
 pub mod listeners;
 pub mod md15;

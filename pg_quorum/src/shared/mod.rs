@@ -32,7 +32,9 @@ pub use segments::{SegmentStatus, SharedSegments};
 pub use slot_saves::SlotSaves;
 pub use succession::SharedSuccession;
 pub use text::SharedText;
-pub use wake::{create_wakeups, order_takeover, page_wakeup, take_takeover_order, wal_wakeup};
+pub use wake::{
+    create_wakeups, is_takeover_ordered, order_takeover, page_wakeup, take_takeover_order, wal_wakeup,
+};
 
 /// How long a waiter sleeps at most before it checks its interrupts again. A signal ends the sleep early, but not if it
 /// arrives just before the sleep.

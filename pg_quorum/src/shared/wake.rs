@@ -43,3 +43,12 @@ pub fn order_takeover() {
 pub fn take_takeover_order() -> bool {
     TAKEOVER.get().is_some_and(EventFd::drain)
 }
+
+/// Whether a takeover has been ordered. The order stays. Only the postmaster may call this.
+pub fn is_takeover_ordered() -> bool {
+    let is_ordered = take_takeover_order();
+    if is_ordered {
+        order_takeover();
+    }
+    is_ordered
+}

@@ -1,5 +1,6 @@
 //! Failovers between a writer and its replicas: by themselves and by order, under load and with faults.
 
+mod cache;
 mod faults;
 mod group;
 mod orders;
