@@ -53,6 +53,7 @@ enum CopyError {
 /// Runs until the task is aborted.
 pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
     let mut view = segment.subscribe();
+    let mut copies = 0;
     let mut pause_after_copy = INTERVAL;
     while view.wait_for(|view| view.started.is_some()).await.is_ok() {
         let checked = Arc::clone(&derived);
@@ -75,9 +76,11 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
         Receiver {
             segment: &segment,
             derived: &derived,
+            copies,
         }
         .replace_store()
         .await;
+        copies += 1;
         tokio::time::sleep(pause_after_copy).await;
         pause_after_copy = (pause_after_copy * 2).min(MAX_PAUSE_AFTER_COPY);
     }
@@ -86,6 +89,8 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
 struct Receiver<'a> {
     segment: &'a Segment,
     derived: &'a Derived,
+    /// Number of earlier copies. Each begins with another donor, because the damage may have come with the last one.
+    copies: usize,
 }
 
 impl Receiver<'_> {
@@ -121,6 +126,8 @@ impl Receiver<'_> {
         let mut members = membership.map_or_else(Vec::new, |membership| membership.members);
         members.retain(|member| member.segment != self.segment.id());
         members.sort_by_key(|member| member.az != self.segment.settings().az);
+        let first = self.copies % members.len().max(1);
+        members.rotate_left(first);
         members.iter().map(|member| member.segment).collect()
     }
 

@@ -13,7 +13,7 @@ use quorum::catch_up::{PeerReport, Progress, PullRange};
 use quorum::{Refusal, Refused, RequestContext};
 use tls::Tls;
 use tonic::transport::{Channel, Endpoint};
-use types::{Lsn, Membership, NodeName, SegmentId, SegmentMember};
+use types::{Epoch, Lsn, Membership, NodeName, SegmentId, SegmentMember};
 
 use super::Segment;
 use crate::log::RecordRun;
@@ -26,6 +26,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a peer may send nothing while a log is pulled from it.
 const PULL_PATIENCE: Duration = Duration::from_secs(5);
+/// How much pulled log may wait for the disk, so that several chunks share a sync.
+const PULLED_AHEAD_BYTES: u64 = 8 << 20;
 const KEEPALIVE: Duration = Duration::from_secs(3);
 
 /// The reason why a peer did not provide the requested log.
@@ -406,20 +408,29 @@ impl Segment {
             return Ok(());
         };
         let request = PullRequest { context, range };
-        let mut view = self.subscribe();
         let reply = client.pull_log(PullLogRequest::from(request));
         let mut chunks = in_time(reply).await?.into_inner();
+        let (mut epoch, mut end) = (Epoch::NONE, Lsn::INVALID);
         while let Some(chunk) = in_time(chunks.message()).await? {
             let run = run_from_wire(chunk)?;
-            let end = run.end;
-            tokio::task::block_in_place(|| self.append_from_peer(run)).map_err(PullError::Refused)?;
             // Records of a new epoch are accepted only after the end of the previous epoch is durable and recorded.
-            let durable = view.wait_for(|view| view.scl >= end);
-            if tokio::time::timeout(GOSSIP_TIMEOUT, durable).await.is_err() {
+            let ahead = if run.epoch == epoch { PULLED_AHEAD_BYTES } else { 0 };
+            if !self.wait_synced(Lsn(end.0.saturating_sub(ahead))).await {
                 return Ok(());
             }
+            (epoch, end) = (run.epoch, run.end);
+            tokio::task::block_in_place(|| self.append_from_peer(run)).map_err(PullError::Refused)?;
         }
+        self.wait_synced(end).await;
         Ok(())
+    }
+
+    /// Waits for a bounded time until the SCL has reached `lsn`. Returns whether it has.
+    async fn wait_synced(&self, lsn: Lsn) -> bool {
+        let mut view = self.subscribe();
+        tokio::time::timeout(GOSSIP_TIMEOUT, view.wait_for(|view| view.scl >= lsn))
+            .await
+            .is_ok()
     }
 }
 

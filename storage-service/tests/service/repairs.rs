@@ -191,7 +191,10 @@ async fn the_scrub_finds_rot_that_nobody_reads_and_has_it_mended() {
     })
     .await;
     let mut writer = six.import().await;
-    let end = fill(&six, &mut writer, 6).await;
+    fill(&six, &mut writer, 6).await;
+    // Only a frame that is followed by another one can be mended.
+    let end = writer.commit(BLOCKS).await;
+    six.wait_for_log(REPAIRED, end).await;
     let is_log_mended = rot(&files_in(&six, REPAIRED, "log"), 240);
     let _ = rot(&files_in(&six, REPAIRED, "blobs"), 200);
     wait_until("the frame is mended", is_log_mended).await;
