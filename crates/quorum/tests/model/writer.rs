@@ -155,7 +155,7 @@ impl Protocol {
         let spares = self.members + self.spares - segments.len();
         let sizes = self.members.saturating_sub(spares)..=self.members;
         for kept in (0..=old | new).filter(|kept| kept & !(old | new) == 0) {
-            let skips_twin = (kept & twins) >> 1 & !kept != 0;
+            let skips_twin = ((kept & twins) >> 1) & !kept != 0;
             if sizes.contains(&(kept.count_ones() as usize)) && kept != old && kept != new && !skips_twin {
                 add(WriterStep::Join { kept });
             }
