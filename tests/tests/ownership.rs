@@ -1,5 +1,7 @@
 //! One volume, two servers: the second one is refused while the first one lives, unless it is told to take over.
+//! Two volumes on the same nodes: each server has its own.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use client::Attachment;
@@ -226,4 +228,92 @@ fn a_clean_restart_is_not_a_take_over() {
         "SELECT count(*) FROM pg_tables WHERE tablename ~ '^t[123]$'",
     );
     assert_eq!(tables, "3");
+}
+
+#[test]
+fn two_volumes_share_the_nodes_and_one_is_deleted() {
+    let mut cluster = Cluster::start_with(
+        "two-volumes",
+        Plan {
+            plain: true,
+            ..Plan::default()
+        },
+    );
+    let first = cluster.server.clone();
+    let first_volume = cluster.status()[0].volume.clone().expect("a volume");
+    cluster.server = Server {
+        pgdata: cluster.layout.compute("second"),
+        log: cluster.layout.compute_log("second"),
+        port: free_ports(1),
+        ..first.clone()
+    };
+    cluster.make_cluster();
+    let second = cluster.server.clone();
+    let quorumctl = |cluster: &Cluster, line: &str| {
+        deployment::capture(cluster.quorumctl().args(line.split(' ')).stdin(Stdio::null()))
+            .map_err(|error| format!("{error:#}"))
+    };
+    let refused = |cluster: &Cluster, line: &str, words: &str| {
+        let said = quorumctl(cluster, line).expect_err(line);
+        assert!(said.contains(words), "no {words:?} in:\n{said}");
+    };
+    let choose = |volume: &str| {
+        second
+            .configure(&Settings::default().with("pg_quorum.volume", volume))
+            .expect("write postgresql.conf")
+    };
+
+    // A server neither guesses its volume, nor creates one for a mistyped UUID.
+    let created = quorumctl(&cluster, "volume create --name shop").expect("a volume");
+    refused(&cluster, "volume create --name shop", "already exists");
+    refused(&cluster, "volume show", "several volumes");
+    let said = refused_start(&second);
+    for words in [&first_volume, "(shop)", "pg_quorum.volume"] {
+        assert!(said.contains(words), "no {words:?} in:\n{said}");
+    }
+    choose(&Uuid::new_v4().to_string());
+    assert!(refused_start(&second).contains("the nodes keep another volume"));
+    choose(created.trim());
+    cluster.start_server();
+    choose("");
+
+    // The two tables have the same file name. Each directory finds its volume without a setting.
+    let servers = [(&first, "1"), (&second, "2")];
+    for (server, value) in servers {
+        sql::execute(
+            &mut sql::connect(&server.uri()),
+            &format!("CREATE TABLE t AS SELECT {value} AS a"),
+        );
+    }
+    for (server, value) in servers {
+        cluster.server = server.clone();
+        cluster.restart_without_cache();
+        assert_eq!(sql::value(&mut cluster.connect(), "TABLE t"), value);
+    }
+
+    refused(&cluster, "--volume shop volume delete --yes", "is in use by");
+    second.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    refused(&cluster, "--volume shop volume delete", "cannot be undone");
+    refused(&cluster, "volume delete --yes", "name the volume");
+    cluster.kill_node(5);
+    refused(&cluster, "--volume shop volume delete --yes", "az3-2 (");
+    cluster.start_node_with(5, &vec!["--lease-ms=1500".to_owned()]);
+    wait_for("the node answers", Duration::from_secs(60), || {
+        quorumctl(&cluster, "volume list").is_ok()
+    });
+    quorumctl(&cluster, "--volume shop volume delete --yes").expect("the last segment is deleted");
+    assert!(cluster.nodes.iter().all(|node| node.segment_dirs().len() == 1));
+    let listed = quorumctl(&cluster, "--json volume list").expect("a list");
+    let listed: Vec<serde_json::Value> = serde_json::from_str(&listed).expect("JSON");
+    assert_eq!(listed.len(), 1);
+    assert_eq!(listed[0]["volume"], first_volume);
+    assert_eq!(listed[0]["members_found"], 6);
+    refused_start(&second);
+    assert_eq!(
+        sql::value(
+            &mut sql::connect(&first.uri()),
+            "UPDATE t SET a = a + 2 RETURNING a"
+        ),
+        "3"
+    );
 }

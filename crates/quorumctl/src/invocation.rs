@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
-use client::{ClientConfig, VolumeList};
+use client::{ClientConfig, VolumeList, probe};
 use tls::{Tls, TlsFiles};
 use token::TokenFile;
 use types::VolumeId;
@@ -75,7 +75,12 @@ impl Invocation<'_> {
             return Ok(VolumeId(uuid));
         }
         let name = text.parse()?;
-        let volumes = VolumeList::query(&self.config()?).await?;
+        let config = self.config()?;
+        let mut volumes = VolumeList::query(&config).await?;
+        if volumes.named(&name).0.is_empty() {
+            // The volume may be on the slowest nodes.
+            volumes = VolumeList::of(&probe(&config).await?);
+        }
         let named = volumes.named(&name);
         match named.0.as_slice() {
             [only] => Ok(only.volume),

@@ -150,7 +150,8 @@ fn what_to_keep(attachment: &Attachment, identity: &ComputeIdentity, import: Opt
     if import == Some(attachment.base) && attachment.start_lsn() == attachment.base.lsn {
         return Keep::ImportedFiles;
     }
-    if attachment.continues(identity.last_held_epoch) {
+    // Several volumes may hold states of one cluster, and their epochs have nothing to do with each other.
+    if identity.volume == Some(attachment.volume) && attachment.continues(identity.last_held_epoch) {
         Keep::Statistics
     } else {
         Keep::Nothing

@@ -47,11 +47,11 @@ impl ClosedSegment {
         })
     }
 
-    /// Returns the recorded progress. After a crash, the log may reach further.
+    /// Returns how far a peer could catch up from this segment, according to its metadata. Peers pull only durable log.
     pub fn progress(&self) -> Progress {
         Progress {
             epoch: self.meta.started(),
-            scl: self.meta.scl,
+            scl: self.meta.scl.min(self.meta.vdl),
         }
     }
 }

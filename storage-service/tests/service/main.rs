@@ -18,6 +18,8 @@ mod hot_log;
 mod large_record;
 mod log_output;
 mod log_support;
+mod many_segments;
+mod many_volumes;
 mod metrics;
 mod moved_nodes;
 mod node_tls;

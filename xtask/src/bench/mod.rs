@@ -10,6 +10,7 @@ mod commit;
 mod failover;
 mod figure;
 mod heal;
+mod idle_volumes;
 mod import;
 mod ingest;
 mod kernel;
@@ -42,7 +43,7 @@ use crate::{report, setup as machine};
 #[derive(Args)]
 pub struct BenchOptions {
     /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, redo-stream, redo-records, ingest,
-    /// rewrite, scan,
+    /// rewrite, idle-volumes, scan,
     /// pointread, cached, cache-size, attach, restart, import, lag, replica-redo, replica-cost, attach-replica, failover.
     names: Vec<String>,
     /// Also append the figures to this file.
@@ -76,6 +77,9 @@ pub struct BenchOptions {
     /// Measure this many failovers of each kind in the benchmark failover.
     #[arg(long, default_value_t = 50)]
     failovers: u32,
+    /// Create this many volumes in the benchmark idle-volumes.
+    #[arg(long, default_value_t = 100)]
+    volumes: u32,
     /// Use the 16 ports from this one on.
     #[arg(long, default_value_t = 16432)]
     port_base: u16,
@@ -86,7 +90,7 @@ pub struct BenchOptions {
 
 type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 19] = [
+const BENCHMARKS: [(&str, Benchmark); 21] = [
     ("commit", commit::run),
     ("beside-a-load", beside_a_load::run),
     ("wire", wire::run),
@@ -102,6 +106,7 @@ const BENCHMARKS: [(&str, Benchmark); 19] = [
     ("restart", restart::run),
     ("import", import::run),
     ("heal", heal::run),
+    ("idle-volumes", idle_volumes::run),
     ("lag", lag::run),
     ("replica-redo", replica_redo::run),
     ("replica-cost", replica_cost::run),

@@ -1,19 +1,33 @@
 //! The output of `quorumctl --json node status` for each node.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 
-/// One row: a node's state, or an error if the node does not answer.
+/// One row: a segment, a node without one, or an error if the node does not answer.
 #[derive(Deserialize, Debug)]
 pub struct NodeState {
     address: String,
     error: Option<String>,
+    state: Option<String>,
     volume: Option<String>,
 }
 
-/// Returns the first volume that a node reports.
-pub fn volume_of(nodes: &[NodeState]) -> Option<String> {
-    let mut volumes = nodes.iter().filter_map(|node| node.volume.as_ref());
-    volumes.find(|volume| !volume.is_empty()).cloned()
+/// Returns the volume `own` if a node reports it, or else the first one.
+pub fn volume_of(nodes: &[NodeState], own: Option<&str>) -> Option<String> {
+    let members = nodes
+        .iter()
+        .filter(|node| node.state.as_deref() != Some("unassigned"));
+    let volumes = members.filter_map(|node| node.volume.as_deref());
+    volumes
+        .min_by_key(|volume| Some(*volume) != own)
+        .map(str::to_owned)
+}
+
+/// Returns the number of nodes that answer.
+pub fn answering(nodes: &[NodeState]) -> usize {
+    let rows = nodes.iter().filter(|node| node.error.is_none());
+    rows.map(|node| &node.address).collect::<BTreeSet<_>>().len()
 }
 
 /// Returns a line with the reason for each node that does not answer.
@@ -34,7 +48,7 @@ mod tests {
                 {"address":"c:1","is_well":false,"error":"refused"}]"#,
         )
         .unwrap();
-        assert_eq!(volume_of(&nodes).as_deref(), Some("v1"));
+        assert_eq!(volume_of(&nodes, None).as_deref(), Some("v1"));
         assert_eq!(missing(&nodes), ["c:1: refused"]);
     }
 }

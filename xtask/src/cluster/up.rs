@@ -11,7 +11,7 @@ use deployment::{
     capture, kill, six_nodes, start_embedded, uri_of_all, workspace_root,
 };
 
-use super::nodes::{NodeState, missing, volume_of};
+use super::nodes::{NodeState, answering, missing, volume_of};
 use super::record::Record;
 use super::servers::{MOST_REPLICAS, server};
 use crate::{report, setup};
@@ -81,6 +81,7 @@ pub fn up(options: &UpOptions) -> Result<()> {
     let tools = Tools {
         addresses: nodes.iter().map(NodeProcess::address).collect(),
         certificates,
+        last_volume: std::fs::read_to_string(directory.join(VOLUME_FILE)).ok(),
     };
     start_servers(&layout, &tools, &servers)?;
     tools.use_by_default(&servers[0])?;
@@ -216,6 +217,7 @@ fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -
     for server in stopped {
         if !server.exists() {
             let mut create = tools.quorumctl(server);
+            create.args(["--volume", &tools.volume(server)?]);
             create.args(["replica", "create", "--primary", &conninfo(primary), "-D"]);
             capture(create.arg(&server.pgdata))?;
             configure(layout, tools, server)?;
@@ -225,11 +227,13 @@ fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -
     }
     if servers.iter().all(Server::is_replica) {
         report::step(&format!("Making {} the writer", primary.name()));
-        capture(
-            tools
-                .quorumctl(primary)
-                .args(["failover", "--to", &primary.name()]),
-        )?;
+        capture(tools.quorumctl(primary).args([
+            "--volume",
+            &tools.volume(primary)?,
+            "failover",
+            "--to",
+            &primary.name(),
+        ]))?;
     }
     Ok(())
 }
@@ -242,7 +246,7 @@ fn create_primary(layout: &DeploymentLayout, tools: &Tools, server: &Server, has
         capture(
             tools
                 .quorumctl(server)
-                .args(["compute", "create", "-D"])
+                .args(["--volume", &tools.volume(server)?, "compute", "create", "-D"])
                 .arg(&server.pgdata),
         )?;
     } else {
@@ -287,10 +291,15 @@ fn start(server: &Server) -> Result<()> {
     })
 }
 
+/// The file that names the deployment's volume, because its nodes may get further ones.
+const VOLUME_FILE: &str = "volume";
+
 /// Addresses and certificates with which `quorumctl` connects to the nodes.
 struct Tools {
     addresses: Vec<String>,
     certificates: Option<Certificates>,
+    /// The content of [`VOLUME_FILE`].
+    last_volume: Option<String>,
 }
 
 impl Tools {
@@ -334,6 +343,11 @@ impl Tools {
         })
     }
 
+    /// Returns the deployment's volume, which must exist.
+    fn volume(&self, server: &Server) -> Result<String> {
+        volume_of(&self.nodes(server)?, self.last_volume.as_deref()).context("the nodes have no volume")
+    }
+
     /// Returns the volume that the nodes keep, or `None` if all nodes answer and keep none. Nodes answer only after
     /// opening their stores, so this waits for those that do not answer yet.
     fn wait_for_volume(&self, server: &Server) -> Result<Option<String>> {
@@ -342,11 +356,11 @@ impl Tools {
         loop {
             let nodes = self.nodes(server)?;
             let missing = missing(&nodes);
-            let volume = volume_of(&nodes);
+            let volume = volume_of(&nodes, self.last_volume.as_deref());
             if missing.is_empty() {
                 return Ok(volume);
             }
-            if volume.is_some() && nodes.len() - missing.len() >= 4 {
+            if volume.is_some() && answering(&nodes) >= 4 {
                 let since = *enough_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= STRAGGLERS_PATIENCE {
                     missing.iter().for_each(|node| report::detail(node));
@@ -371,8 +385,9 @@ fn print_result(
     server: &Server,
     replicas: &[Server],
 ) -> Result<()> {
-    let volume =
-        volume_of(&tools.nodes(server)?).context("the nodes have no volume after the server's start")?;
+    let volume = tools.volume(server)?;
+    let file = layout.root.join(VOLUME_FILE);
+    std::fs::write(&file, &volume).with_context(|| format!("write {}", file.display()))?;
     print_value("primary_uri", &server.uri());
     for (number, replica) in (1..).zip(replicas) {
         print_value(&format!("replica_{number}_uri"), &replica.uri());

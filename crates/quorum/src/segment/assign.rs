@@ -19,8 +19,7 @@ pub struct CreateRequest {
 }
 
 impl SegmentMachine {
-    /// Makes this segment a member of a volume. Repeating the request is harmless. A segment without a complete base
-    /// may be reassigned to another attempt to create a volume for the same cluster.
+    /// Makes this segment a member of a volume. Repeating the request is harmless. A segment is never reassigned.
     ///
     /// A replacement for a member gets the current membership, which does not name it yet. Its Start brings one that does.
     pub fn create(&mut self, request: CreateRequest, now: Monotonic) -> Step {
@@ -45,24 +44,8 @@ impl SegmentMachine {
             if assigned.names_the_same_as(&assignment) {
                 return Ok(vec![Command::AnswerCreate]);
             }
-            if assigned.volume == assignment.volume {
-                return Err(self.refuse(
-                    Refusal::Membership,
-                    now,
-                    format!("volume {} has a different membership here", assigned.volume),
-                ));
-            }
-            let is_retry = assigned.system_identifier == assignment.system_identifier;
-            if self.meta.base.is_some() || !is_retry {
-                return Err(self.refuse(
-                    Refusal::NotMember,
-                    now,
-                    format!(
-                        "node {} belongs to volume {} of the cluster with system identifier {}",
-                        self.meta.node, assigned.volume, assigned.system_identifier
-                    ),
-                ));
-            }
+            let message = format!("volume {} has a different membership here", assigned.volume);
+            return Err(self.refuse(Refusal::Membership, now, message));
         }
         self.meta = SegmentMeta {
             assignment: Some(assignment),
