@@ -103,6 +103,18 @@ impl Ledger {
         Load { shared, threads }
     }
 
+    /// Returns the ledger of a clone, which must have the transactions in `before`, and may have any other one so far.
+    #[must_use]
+    pub fn of_clone(&self, before: BTreeSet<TransactionId>) -> Ledger {
+        Ledger {
+            scale: self.scale,
+            next_session: self.next_session + 1000,
+            acknowledged: before,
+            unknown: &self.acknowledged | &self.unknown,
+            failed: Vec::new(),
+        }
+    }
+
     /// Ends a load and records the outcomes that its clients have received. A client whose COMMIT hangs ends when the
     /// server does.
     ///
@@ -163,6 +175,21 @@ impl Load {
     /// Returns how many transactions have been acknowledged so far.
     pub fn acknowledged(&self) -> u64 {
         self.shared.acknowledged.load(Ordering::Relaxed)
+    }
+
+    /// Returns the transactions that have been acknowledged so far.
+    ///
+    /// # Panics
+    /// If a client panicked.
+    pub fn acknowledged_transactions(&self) -> BTreeSet<TransactionId> {
+        self.shared
+            .told
+            .lock()
+            .expect("no client panicked")
+            .acknowledged
+            .iter()
+            .copied()
+            .collect()
     }
 
     /// Waits until `count` more transactions have been acknowledged.

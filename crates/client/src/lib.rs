@@ -3,6 +3,7 @@
 //! * [`probe`]: queries the status of each address
 //! * [`create_volume`], [`import_base`]: create a volume and its first content
 //! * [`VolumeList`], [`locate_volume`], [`delete_volume`]: list volumes, find the members of one, delete one
+//! * [`clone_volume`]: creates a volume that shares the files of another one
 //! * [`NodeAdmin`]: creates and removes single segments
 //! * [`take_volume`]: takes a volume under a new epoch and returns an [`Attachment`]
 //! * [`renew_volume`]: gets a later epoch for the writer that holds the volume
@@ -19,6 +20,7 @@
 mod admin;
 mod appender;
 mod channel;
+mod clone;
 mod config;
 mod create;
 mod delete;
@@ -44,6 +46,7 @@ pub use appender::{
     AppendLimits, Appender, Durability, LaneState, LatencyStats, NoWalSource, SegmentStats, WalBatch,
     WalSource, WalSourceError,
 };
+pub use clone::{CloneError, Cloned, NewClone, clone_volume};
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use create::{CreateError, create_volume};
 pub use delete::{DeleteError, Deleted, delete_volume};

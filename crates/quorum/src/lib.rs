@@ -4,6 +4,7 @@
 //! * [`segment`]: what a segment may promise, start and append, and what it must persist before it answers
 //! * [`catch_up`]: which part of a peer's log a segment may take over
 //! * [`writer`]: how a writer takes a volume: promises, the choice of the log, starts
+//! * [`fork`]: the log and the members with which a clone begins
 //! * [`succession`]: which replica becomes the writer, and when
 //! * [`slots`]: which version of the volume's replication slots counts
 //! * [`watermark`]: what is durable: SCL and VDL
@@ -12,6 +13,7 @@
 
 pub mod catch_up;
 mod clock;
+pub mod fork;
 pub mod quorum_set;
 mod refusal;
 pub mod segment;

@@ -9,6 +9,7 @@ use token::TokenFile;
 use types::VolumeId;
 
 use crate::known_nodes::KnownNodes;
+use crate::volume_tokens;
 
 /// The options that all commands share.
 pub struct Invocation<'a> {
@@ -43,10 +44,12 @@ impl Invocation<'_> {
 
     /// Returns the file with the token, from the same source as [`Invocation::tls_files`].
     pub fn token(&self, nodes: &[String]) -> Result<Option<PathBuf>> {
-        if self.token.is_some() || self.tls.is_some() {
-            return Ok(self.token.clone());
-        }
-        Ok(known()?.token(nodes))
+        let token = if self.token.is_some() || self.tls.is_some() {
+            self.token.clone()
+        } else {
+            known()?.token(nodes)
+        };
+        Ok(token.map(|token| volume_tokens::choose(token, self.volume)))
     }
 
     /// Returns the flags with which another invocation connects to the same nodes in the same way.
@@ -76,7 +79,7 @@ impl Invocation<'_> {
         }
         let name = text.parse()?;
         let config = self.config()?;
-        let mut volumes = VolumeList::query(&config).await?;
+        let mut volumes = self.volumes().await?;
         if volumes.named(&name).0.is_empty() {
             // The volume may be on the slowest nodes.
             volumes = VolumeList::of(&probe(&config).await?);
@@ -87,6 +90,33 @@ impl Invocation<'_> {
             [] => bail!("no volume is named {name}; the nodes that answer list {volumes}"),
             _ => bail!("several volumes have this name; use a UUID: {named}"),
         }
+    }
+
+    /// Returns the volumes that any of the user's tokens may read.
+    pub async fn volumes(&self) -> Result<VolumeList> {
+        let mut volumes = VolumeList::query(&self.config()?).await?;
+        for config in self.further_configs()? {
+            volumes.0.extend(VolumeList::query(&config).await?.0);
+        }
+        volumes.0.sort_by_key(|listed| listed.volume);
+        volumes.0.dedup_by_key(|listed| listed.volume);
+        Ok(volumes)
+    }
+
+    /// Returns the configuration with each of the user's tokens for further volumes.
+    pub fn further_configs(&self) -> Result<Vec<ClientConfig>> {
+        let config = self.config()?;
+        let tokens = config
+            .transport
+            .token
+            .iter()
+            .flat_map(|token| volume_tokens::all(token.path()));
+        let with_token = |token| {
+            let mut config = config.clone();
+            config.transport.token = Some(TokenFile::new(token));
+            config
+        };
+        Ok(tokens.map(with_token).collect())
     }
 
     pub fn config(&self) -> Result<ClientConfig> {

@@ -10,5 +10,6 @@ mod export;
 mod invocation;
 mod known_nodes;
 mod output;
+mod volume_tokens;
 
 pub use command_line::main;

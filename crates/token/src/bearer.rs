@@ -45,6 +45,14 @@ impl TokenFile {
         Ok(self.0.get()?.text.clone())
     }
 
+    /// Returns the token's content, without verifying it.
+    ///
+    /// # Errors
+    /// The file has never held a token.
+    pub fn claims(&self) -> Result<Claims, TokenFileError> {
+        Ok(self.0.get()?.claims.clone())
+    }
+
     /// Returns the volume that the token names. The token is not verified here: the nodes do that.
     ///
     /// # Errors

@@ -171,6 +171,12 @@ impl ControlFile {
         self.set_crc();
     }
 
+    /// Makes this the control file of another cluster with the same content.
+    pub fn set_system_identifier(&mut self, identifier: u64) {
+        self.set(at::SYSTEM_IDENTIFIER, &identifier.to_le_bytes());
+        self.set_crc();
+    }
+
     /// Returns the settings that the log carries.
     pub fn parameters(&self) -> Parameters {
         Parameters {

@@ -39,6 +39,7 @@ pub use framing::WalLayout;
 pub use image::restore_image;
 pub use independent::has_independent_pages;
 pub use mask::mask_page;
+pub use page_header::stamp_system_identifier;
 pub use raw_record::{InRun, RawRecord, split_run};
 pub use record::{BlockImage, BlockRef, Compression, Record};
 pub use redo::{Page, RedoFault, apply};

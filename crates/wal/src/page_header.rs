@@ -70,6 +70,23 @@ pub(crate) fn parse(facts: &ClusterFacts, page: Lsn, header: &[u8]) -> Result<Pa
     Ok(PageStart::Continuation { remaining_bytes })
 }
 
+/// Writes the cluster's system identifier into the long page headers of `wal`, whose first byte is at `start`.
+pub fn stamp_system_identifier(facts: &ClusterFacts, start: Lsn, wal: &mut [u8]) {
+    /// The offset of `xlp_sysid`.
+    const OFFSET: u64 = 24;
+    let first = start.0 - start.0 % u64::from(facts.wal_segment_bytes);
+    for segment in (first..start.0 + wal.len() as u64).step_by(facts.wal_segment_bytes as usize) {
+        for (position, value) in (segment + OFFSET..).zip(facts.system_identifier.to_le_bytes()) {
+            if let Some(byte) = position
+                .checked_sub(start.0)
+                .and_then(|at| wal.get_mut(at as usize))
+            {
+                *byte = value;
+            }
+        }
+    }
+}
+
 /// Appends the header that `AdvanceXLInsertBuffer` and `CopyXLogRecordToWAL` (15.18) leave, except for
 /// `XLP_BKP_REMOVABLE`. That flag cannot be derived from records, so it is always clear.
 pub(crate) fn append(facts: &ClusterFacts, page: Lsn, start: PageStart, wal: &mut Vec<u8>) {

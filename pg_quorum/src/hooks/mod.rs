@@ -18,6 +18,7 @@ mod smgr;
 mod sorted_builds;
 mod sparse_copy;
 mod statements;
+mod subscriptions;
 mod upstream;
 mod utility;
 mod wal_files;

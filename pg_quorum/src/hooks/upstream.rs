@@ -47,6 +47,9 @@ unsafe extern "C-unwind" fn connect(
     let original = ORIGINAL.get().expect("the table was found");
     // SAFETY: the caller's arguments, and a plain variable of this process.
     unsafe {
+        if pg_sys::IsLogicalWorker() {
+            super::subscriptions::before_worker_connects();
+        }
         let conninfo = match pg_sys::MyBackendType {
             pg_sys::BackendType::B_WAL_RECEIVER => choose(conninfo),
             _ => conninfo,

@@ -4,6 +4,7 @@
 //! - DROP DATABASE and ALTER DATABASE … SET TABLESPACE update the presence table, even if they fail. So does a CREATE
 //!   DATABASE that fails ([`super::databases`]). Files are moved with their holes ([`super::sparse_copy`]).
 //! - CHECKPOINT waits for the free space maps that it has written ([`crate::pg::free_space`]).
+//! - Commands on subscriptions first detach those that a clone has inherited ([`super::subscriptions`]).
 //! - ALTER SYSTEM cannot change the settings that the extension holds. `pg_backup_start` is refused, and on a replica
 //!   `pg_promote`.
 
@@ -18,7 +19,7 @@ use pgrx::pg_sys::{self, NodeTag, Oid};
 use types::VolumeId;
 
 use super::databases::{self, Move};
-use super::{admission, promotion, xact};
+use super::{admission, promotion, subscriptions, xact};
 use crate::pg::nodes::{list_cells, text};
 use crate::pg::presence_file::table;
 use crate::pg::{free_space, report, server};
@@ -144,6 +145,9 @@ unsafe extern "C-unwind" fn prepare(
             }
             NodeTag::T_CheckPointStmt => *afterwards = Afterwards::AwaitFreeSpace,
             NodeTag::T_AlterSystemStmt => alter_system(node.cast()),
+            NodeTag::T_CreateSubscriptionStmt
+            | NodeTag::T_AlterSubscriptionStmt
+            | NodeTag::T_DropSubscriptionStmt => subscriptions::before_command(),
             // These commands read without starting an executor.
             NodeTag::T_CopyStmt | NodeTag::T_FetchStmt => admission::admit_statement(),
             _ => {}

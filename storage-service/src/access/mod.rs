@@ -143,6 +143,15 @@ impl Grant {
         self.access.keys.is_none() || self.peer() == Peer::Node
     }
 
+    /// Returns the permissions that a second token gives the same caller.
+    #[must_use]
+    pub fn with_token(&self, token: Option<&str>) -> Grant {
+        Grant {
+            token: token.and_then(|token| format!("{SCHEME}{token}").parse().ok()),
+            ..self.clone()
+        }
+    }
+
     /// Checks whether the request may act as a peer. Nodes trust each other's reports, so a token is not enough.
     ///
     /// # Errors

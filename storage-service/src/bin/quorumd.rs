@@ -86,6 +86,9 @@ struct Flags {
     /// Close a segment that has had no request for this long (default: ten minutes). The next request opens it.
     #[arg(long, value_name = "MS")]
     close_after_ms: Option<u64>,
+    /// Keep snapshots and log so that `quorumctl volume clone --until` can go back this far (default: 0).
+    #[arg(long, value_name = "SECONDS")]
+    backtrack_seconds: Option<u64>,
     /// Keep at least this much log, even if nothing needs it.
     #[arg(long, value_name = "BYTES")]
     log_retention_bytes: Option<u64>,
@@ -143,6 +146,7 @@ struct ConfigFile {
     token_key: Option<PathBuf>,
     lease_ms: Option<u64>,
     close_after_ms: Option<u64>,
+    backtrack_seconds: Option<u64>,
     log_retention_bytes: Option<u64>,
     kept_log: Option<u64>,
     scrub_seconds: Option<u64>,
@@ -286,6 +290,9 @@ fn nodes(flags: &Flags, file: &ConfigFile) -> anyhow::Result<Vec<NodeConfig>> {
         }
         if let Some(idle) = flags.close_after_ms.or(file.close_after_ms) {
             node.close_after = Duration::from_millis(idle);
+        }
+        if let Some(seconds) = flags.backtrack_seconds.or(file.backtrack_seconds) {
+            node.backtrack = Duration::from_secs(seconds);
         }
         if let Some(bytes) = flags.log_retention_bytes.or(file.log_retention_bytes) {
             node.log.retention_bytes = bytes;

@@ -46,8 +46,10 @@ pub use read_point::ReadPoint;
 pub use record_log::{LogPosition, LogRecords, LogView, RecordLog};
 pub use scrub::ScrubProgress;
 pub use settings::DerivedSettings;
+pub(crate) use snapshots::remove_directory;
 pub use snapshots::{
-    CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, Snapshot, SnapshotListing,
+    CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, OpenSnapshot, Snapshot,
+    SnapshotListing,
 };
 pub use state::redo_threads::RedoThreads;
 
@@ -334,7 +336,12 @@ impl Derived {
     /// The directory cannot be used.
     pub fn begin_import(&self, base: Base, facts: ClusterFacts) -> Result<(), DerivedError> {
         let copied = None;
-        let base = ImportedBase { base, facts, copied };
+        let base = ImportedBase {
+            base,
+            facts,
+            copied,
+            forked_at: None,
+        };
         let mut import = self.import.lock();
         *import = None;
         *import = Some(Import::begin(&self.root, base, &self.settings)?);

@@ -55,6 +55,14 @@ impl<D: Disk> Disk for LossyDisk<D> {
         self.inner.replace(path, content)
     }
 
+    fn link(&self, path: &Path, new_path: &Path) -> io::Result<()> {
+        self.inner.link(path, new_path)
+    }
+
+    fn is_linked(&self, path: &Path) -> io::Result<bool> {
+        self.inner.is_linked(path)
+    }
+
     fn room(&self, path: &Path) -> Option<Room> {
         self.inner.room(path)
     }

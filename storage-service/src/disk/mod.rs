@@ -32,6 +32,16 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// If the error means that the disk is full, the old content is unchanged.
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()>;
+    /// Gives a synced file a second name, which is durable after [`Disk::sync_dir`]. A disk without hard links copies it.
+    fn link(&self, path: &Path, new_path: &Path) -> io::Result<()> {
+        self.replace(new_path, &self.read(path)?.ok_or(io::ErrorKind::NotFound)?)
+    }
+
+    /// Whether a write to this file would also change a file of another name.
+    fn is_linked(&self, _path: &Path) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Returns the sizes of the file system that `path` is on, or `None` if they are not known.
     fn room(&self, _path: &Path) -> Option<Room> {
         None

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -85,6 +85,14 @@ impl Disk for RealDisk {
         // content in place.
         let synced = path.parent().map_or(Ok(()), |dir| self.sync_dir(dir));
         synced.map_err(|error| io::Error::other(format!("syncing the directory: {error}")))
+    }
+
+    fn link(&self, path: &Path, new_path: &Path) -> io::Result<()> {
+        fs::hard_link(path, new_path)
+    }
+
+    fn is_linked(&self, path: &Path) -> io::Result<bool> {
+        Ok(fs::metadata(path)?.nlink() > 1)
     }
 
     fn room(&self, path: &Path) -> Option<Room> {

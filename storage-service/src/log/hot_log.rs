@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -32,6 +32,8 @@ const MAX_QUEUED_BYTES: usize = 32 << 20;
 const MAX_WRITE_BYTES: usize = 8 << 20;
 /// Zeros to write after the frames. Syncing bytes inside a file costs less than syncing a longer file.
 const ALLOCATED_AHEAD_BYTES: u64 = 1 << 20;
+/// The same in a new file, so that a clone that is hardly written stays small.
+const FIRST_AHEAD_BYTES: u64 = 64 << 10;
 /// Size from which a write extends the file itself, without zeros written ahead.
 const LARGE_WRITE_BYTES: u64 = 128 << 10;
 /// Capacity of the write buffer to keep between writes.
@@ -168,6 +170,10 @@ pub struct HotLog {
     pub(super) hints: Mutex<Hints>,
     /// Known damaged places. Locked before the contents.
     pub(super) holes: Mutex<Vec<Hole>>,
+    /// The positions from which log is held. Locked first, and while files are trimmed, linked or mended.
+    pub(super) holds: Mutex<Vec<Weak<Lsn>>>,
+    /// Held while the last file is written or closed. Locked before the queue and the contents.
+    last_file: Mutex<()>,
     observer: OnceLock<Weak<dyn LogObserver>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     pub counters: LogCounters,
@@ -222,6 +228,8 @@ impl HotLog {
             }),
             hints: Mutex::new(Hints::default()),
             holes: Mutex::new(holes),
+            holds: Mutex::default(),
+            last_file: Mutex::default(),
             observer: OnceLock::new(),
             thread: Mutex::new(None),
             counters: LogCounters::default(),
@@ -410,7 +418,7 @@ impl HotLog {
     /// The first file cannot be made.
     pub fn begin_at(&self, at: Lsn, layout: WalLayout, history: History) -> io::Result<()> {
         self.clear()?;
-        let file = self.create_file(1, at)?;
+        let file = create_file(&*self.disk, &self.dir, self.segment, 1, at)?;
         let mut queue = self.queue.lock();
         let mut contents = self.contents.write();
         contents.files.insert(1, file);
@@ -440,6 +448,7 @@ impl HotLog {
         let result = probe();
         self.disk.remove(&path)?;
         result?;
+        let _last_file = self.last_file.lock();
         // The write that found no room may have been done in part. None of its bytes may remain after the frames.
         let tail = self
             .contents
@@ -480,26 +489,34 @@ impl HotLog {
         read
     }
 
-    fn create_file(&self, number: u64, begun_at: Lsn) -> io::Result<LogFile> {
-        let path = file_path(&self.dir, number);
-        let file = self.disk.open(&path, true)?;
-        let header = FileHeader {
-            number,
-            segment: self.segment,
-            begun_at,
-            seed: ChecksumSeed::random(),
-        };
-        file.set_len(0)?;
-        file.write_at(&header.to_bytes(), 0)?;
-        file.sync()?;
-        self.disk.sync_dir(&self.dir)?;
-        Ok(LogFile {
-            file,
-            path: path.into(),
-            seed: header.seed,
-            bytes: FILE_HEADER_BYTES as u64,
-            allocated: FILE_HEADER_BYTES as u64,
-        })
+    /// Begins a new file unless the last one is empty. Returns its number. The files before it no longer change.
+    pub(super) fn close_file(&self) -> io::Result<u64> {
+        let _last_file = self.last_file.lock();
+        let (number, last, scl) = self.tail()?;
+        if last.bytes == FILE_HEADER_BYTES as u64 {
+            return Ok(number);
+        }
+        // The frames may be followed by the remains of a failed write.
+        last.file.set_len(last.bytes)?;
+        last.file.sync()?;
+        match create_file(&*self.disk, &self.dir, self.segment, number + 1, scl) {
+            Ok(file) => drop(self.contents.write().files.insert(number + 1, file)),
+            Err(error) => {
+                // Appends continue in the old file, and only the last file may be torn.
+                drop(self.disk.remove(&file_path(&self.dir, number + 1)));
+                self.disk.sync_dir(&self.dir)?;
+                return Err(error);
+            }
+        }
+        Ok(number + 1)
+    }
+
+    /// Returns the last file with its number, and the SCL.
+    fn tail(&self) -> io::Result<(u64, LogFile, Lsn)> {
+        let contents = self.contents.read();
+        let last = contents.files.last_key_value();
+        let (number, file) = last.ok_or_else(|| io::Error::other("the log has not begun"))?;
+        Ok((*number, file.clone(), contents.scl))
     }
 
     fn write_until_stopped(&self) {
@@ -558,6 +575,7 @@ impl HotLog {
 
     fn write_and_sync(&self, mut frames: Vec<Frame>, buffer: &mut BytesMut) -> io::Result<Lsn> {
         self.check_reserve(0)?;
+        let _last_file = self.last_file.lock();
         let (number, tail) = self.tail_with_room()?;
         buffer.clear();
         let mut offsets = Vec::with_capacity(frames.len());
@@ -610,7 +628,8 @@ impl HotLog {
         if end <= tail.allocated || bytes >= LARGE_WRITE_BYTES || end >= self.settings.file_bytes {
             return tail.allocated;
         }
-        let until = (end + ALLOCATED_AHEAD_BYTES).min(self.settings.file_bytes);
+        let ahead = tail.bytes.clamp(FIRST_AHEAD_BYTES, ALLOCATED_AHEAD_BYTES);
+        let until = (end + ahead).min(self.settings.file_bytes);
         let zeros = vec![0; (until - tail.allocated) as usize];
         match tail.file.write_at(&zeros, tail.allocated) {
             Ok(()) => tail.allocated + zeros.len() as u64,
@@ -620,17 +639,12 @@ impl HotLog {
 
     /// Returns the file to write to, which is a new one if the last one is full.
     fn tail_with_room(&self) -> io::Result<(u64, LogFile)> {
-        let (last, scl) = {
-            let contents = self.contents.read();
-            let last = contents.files.last_key_value();
-            (last.map(|(number, file)| (*number, file.clone())), contents.scl)
-        };
-        let (number, file) = last.ok_or_else(|| io::Error::other("the log has not begun"))?;
+        let (number, file, scl) = self.tail()?;
         if file.bytes < self.settings.file_bytes && file.seed != ChecksumSeed::PLAIN {
             return Ok((number, file));
         }
         let number = number + 1;
-        let file = self.create_file(number, scl)?;
+        let file = create_file(&*self.disk, &self.dir, self.segment, number, scl)?;
         self.contents.write().files.insert(number, file.clone());
         Ok((number, file))
     }
@@ -655,6 +669,35 @@ impl std::fmt::Debug for HotLog {
             .field("dir", &self.dir)
             .finish_non_exhaustive()
     }
+}
+
+/// Durably creates a file without frames.
+pub(super) fn create_file(
+    disk: &dyn Disk,
+    dir: &Path,
+    segment: SegmentId,
+    number: u64,
+    begun_at: Lsn,
+) -> io::Result<LogFile> {
+    let path = file_path(dir, number);
+    let file = disk.open(&path, true)?;
+    let header = FileHeader {
+        number,
+        segment,
+        begun_at,
+        seed: ChecksumSeed::random(),
+    };
+    file.set_len(0)?;
+    file.write_at(&header.to_bytes(), 0)?;
+    file.sync()?;
+    disk.sync_dir(dir)?;
+    Ok(LogFile {
+        file,
+        path: path.into(),
+        seed: header.seed,
+        bytes: FILE_HEADER_BYTES as u64,
+        allocated: FILE_HEADER_BYTES as u64,
+    })
 }
 
 /// Whether a failure can go away without a restart of the process.

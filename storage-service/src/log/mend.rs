@@ -18,6 +18,7 @@ use super::frame::{FRAME_HEADER_BYTES, Frame};
 use super::hot_log::HotLog;
 use super::read::is_record;
 use super::recover::{FramePlace, find_holes};
+use super::share::unshare;
 
 /// A damaged place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,11 +88,12 @@ impl HotLog {
     /// # Errors
     /// The records are not the missing ones, or the disk fails. The hole then remains.
     pub fn fill(&self, hole: &Hole, runs: Vec<RecordRun>) -> io::Result<()> {
+        let _files = self.holds.lock();
         let (file, layout) = {
             let contents = self.contents.read();
             (contents.files.get(&hole.file).cloned(), contents.layout)
         };
-        let (Some(file), Some(layout)) = (file, layout) else {
+        let (Some(mut file), Some(layout)) = (file, layout) else {
             return Err(io::Error::other("the damaged file is gone"));
         };
         let mut region = BytesMut::with_capacity(hole.bytes as usize);
@@ -134,6 +136,13 @@ impl HotLog {
                 Frame::filler(left).write_seeded(file.seed, &mut region)
             }
             _ => return Err(io::Error::other("the records do not fit into their place")),
+        }
+        let is_closed = self.contents.read().files.contains_key(&(hole.file + 1));
+        if is_closed {
+            unshare(&*self.disk, &file.path, &mut file.file)?;
+            if let Some(known) = self.contents.write().files.get_mut(&hole.file) {
+                known.file.clone_from(&file.file);
+            }
         }
         file.file.write_at(&region, hole.offset)?;
         file.file.sync()?;

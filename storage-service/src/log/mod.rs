@@ -5,6 +5,7 @@
 //! * `recover`: which parts of the files count after a restart, and which are damaged
 //! * `mend`: repair of damaged places with peers' records
 //! * `read`: records in LSN order, single records, runs for peers
+//! * `share`: files that are shared with clones
 //! * `trim`: removal of whole files
 //!
 //! The log guarantees that every record below the SCL is on disk and is found again. It knows neither who may write
@@ -16,6 +17,7 @@ mod mend;
 mod read;
 mod recent_syncs;
 mod recover;
+mod share;
 mod trim;
 
 use bytes::Bytes;
@@ -26,6 +28,7 @@ pub use hot_log::{AppendBatch, Appended, HotLog, LogCounters, LogObserver, LogSe
 pub use mend::Hole;
 pub use recent_syncs::RecentSyncs;
 pub use recover::{LogError, Recovered};
+pub use share::LogHold;
 pub use trim::{DiskPressure, Needs};
 
 /// The place of a record's bytes in the log's files.

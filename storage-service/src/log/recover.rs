@@ -31,6 +31,7 @@ use types::{History, Lsn, SegmentId};
 
 use super::frame::{ChecksumSeed, FILE_HEADER_BYTES, FileHeader, FileHeaderError, Frame, FrameHeader};
 use super::mend::Hole;
+use super::share::{INHERITED, first_own_file, unshare};
 use crate::disk::{Disk, DiskFile, read_around_bad_blocks};
 
 /// The log cannot be opened.
@@ -108,6 +109,8 @@ pub(super) struct Scan {
 struct Scanner<'a> {
     history: &'a History,
     segment: SegmentId,
+    /// Files with lower numbers were written by the segments that this one was cloned from.
+    first_own_file: u64,
     scan: Scan,
     /// A damaged place after which no frame has counted yet.
     open_hole: Option<Hole>,
@@ -135,15 +138,22 @@ pub(super) fn scan(
     numbers.sort_unstable();
 
     let mut scanner = Scanner::new(history, segment);
+    if names.iter().any(|name| name == INHERITED) {
+        scanner.first_own_file = first_own_file(disk, dir, segment).map_err(io_error(dir))?;
+    }
     for (index, &number) in numbers.iter().enumerate() {
         let path = file_path(dir, number);
         if index > 0 && numbers[index - 1] + 1 != number {
             scanner.damage(format!("{} is missing", file_path(dir, number - 1).display()));
         }
-        let file = disk.open(&path, false).map_err(io_error(&path))?;
+        let mut file = disk.open(&path, false).map_err(io_error(&path))?;
         let is_last = index + 1 == numbers.len();
+        if is_last && disk.is_linked(&path).map_err(io_error(&path))? {
+            // The files after it were lost.
+            unshare(disk, &path, &mut file).map_err(io_error(&path))?;
+        }
         let kept = scanner
-            .read_file(number, &file, &path, is_last)
+            .read_file(disk, number, &mut file, &path, is_last)
             .map_err(io_error(&path))?;
         if !kept {
             disk.remove(&path).map_err(io_error(&path))?;
@@ -194,6 +204,7 @@ impl Scanner<'_> {
         Scanner {
             history,
             segment,
+            first_own_file: 0,
             scan: Scan {
                 files: BTreeMap::new(),
                 places: BTreeMap::new(),
@@ -269,8 +280,9 @@ impl Scanner<'_> {
     /// Reads one file. Returns false if the file does not even have a header, because it was just being created.
     fn read_file(
         &mut self,
+        disk: &dyn Disk,
         number: u64,
-        file: &Arc<dyn DiskFile>,
+        file: &mut Arc<dyn DiskFile>,
         path: &Path,
         is_last: bool,
     ) -> io::Result<bool> {
@@ -280,14 +292,18 @@ impl Scanner<'_> {
                 Err(FileHeaderError::Magic | FileHeaderError::Checksum)
                     if first_frame(&content).is_some() =>
                 {
+                    unshare(disk, path, file)?;
                     self.make_header_again(number, &content, file, path)
                 }
                 other => other.map_err(|error| error.to_string()),
             },
             None => Err("it is shorter than a file header".to_owned()),
         };
+        let is_inherited = number < self.first_own_file;
         let header = match header {
-            Ok(header) if header.segment == self.segment && header.number == number => header,
+            Ok(header) if (header.segment == self.segment || is_inherited) && header.number == number => {
+                header
+            }
             Ok(_) => {
                 self.damage(format!("{} belongs to another log", path.display()));
                 return Ok(true);
@@ -400,7 +416,10 @@ impl Scanner<'_> {
                     cursor = until;
                 }
                 self.cursor = Some(cursor);
-                self.scan.found.vdl = self.scan.found.vdl.max(frame.vdl);
+                // An inherited frame may have a VDL of the original from after the fork.
+                if number >= self.first_own_file {
+                    self.scan.found.vdl = self.scan.found.vdl.max(frame.vdl);
+                }
             }
             offset += header.frame_bytes;
         }

@@ -45,7 +45,13 @@ impl HotLog {
     ///
     /// # Errors
     /// A file cannot be removed.
-    pub fn trim(&self, needs: Needs) -> io::Result<usize> {
+    pub fn trim(&self, mut needs: Needs) -> io::Result<usize> {
+        let mut holds = self.holds.lock();
+        holds.retain(|hold| hold.strong_count() > 0);
+        needs.own = holds
+            .iter()
+            .filter_map(|hold| Some(*hold.upgrade()?))
+            .fold(needs.own, Lsn::min);
         let limits = self.limits();
         let removed = {
             let mut contents = self.contents.write();

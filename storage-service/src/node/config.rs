@@ -33,6 +33,8 @@ pub struct NodeConfig {
     pub keep_unassigned: Duration,
     /// How long to keep the files of a retired segment, unless room is short.
     pub keep_retired: Duration,
+    /// How far back a clone may begin. If it is zero, no snapshots are kept for that.
+    pub backtrack: Duration,
     pub log: LogSettings,
     pub derived: DerivedSettings,
     /// TLS for connections with clients and peers; `None` for connections in the clear.
@@ -58,6 +60,7 @@ impl NodeConfig {
             close_after: DEFAULT_CLOSE_AFTER,
             keep_unassigned: Duration::from_hours(1),
             keep_retired: Duration::from_hours(24),
+            backtrack: Duration::ZERO,
             log: LogSettings::default(),
             derived: DerivedSettings::default(),
             tls: None,

@@ -8,8 +8,10 @@
 //! * `copy_store`: copies a peer's snapshot when the page store is missing or damaged
 //! * `scrub`: reads everything periodically, in search of damage
 //! * `copy_slots`: copies the replication slots from peers after a missed save
+//! * `backtrack`: keeps snapshots for clones of earlier moments
 //! * this file: starts and stops the node
 
+mod backtrack;
 pub mod config;
 mod copy_slots;
 mod copy_store;

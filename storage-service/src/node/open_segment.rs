@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use types::Lsn;
 
+use super::backtrack::Backtrack;
 use super::{NodeConfig, copy_slots, copy_store, mend, scrub};
 use crate::derived::{Derived, RecordLog};
 use crate::disk::Disk;
@@ -28,6 +29,7 @@ pub struct OpenSegment {
     pub derived: Arc<Derived>,
     /// The duration of requests that were answered with pages.
     pub page_request_time: Latency,
+    pub(super) backtrack: Arc<Backtrack>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -85,7 +87,9 @@ impl OpenSegment {
         let derived = Arc::new(derived);
         check_that_they_fit(&segment, &derived);
         segment.set_derived(Arc::clone(&derived) as Arc<dyn DerivedState>);
+        let backtrack = Backtrack::open(dir.join("backtrack"), config.backtrack, Arc::clone(segment.log()));
         Ok(OpenSegment {
+            backtrack: Arc::new(backtrack),
             segment,
             derived,
             page_request_time: Latency::default(),
@@ -96,6 +100,7 @@ impl OpenSegment {
     pub(super) fn start_tasks(&self) {
         let OpenSegment { segment, derived, .. } = self;
         *self.tasks.lock() = vec![
+            tokio::spawn(Arc::clone(&self.backtrack).run(Arc::clone(derived))),
             keep_running("catching up", segment, derived, |segment, _| segment.catch_up()),
             keep_running("upkeep", segment, derived, |segment, _| segment.keep_up()),
             keep_running("scrubbing", segment, derived, scrub::run),

@@ -9,6 +9,7 @@
 //! the writer then replaces it. A request waits for a segment that is opening or closing.
 
 mod add;
+mod clone;
 mod idle;
 mod remove;
 

@@ -22,6 +22,8 @@ use crate::disk::{Disk, is_no_space, is_unreadable, read_around_bad_blocks};
 pub const FILE_NAME: &str = "segment.meta";
 const RESERVE_NAME: &str = "reserve";
 const RESERVE_BYTES: usize = 4 << 20;
+/// The reserve of a clone, of which a node may keep hundreds. It has room for metadata with 2,000 epochs.
+const CLONE_RESERVE_BYTES: usize = 256 << 10;
 const BLOCK_BYTES: usize = 4096;
 
 /// The directory is not this node's, or its metadata cannot be read.
@@ -53,6 +55,7 @@ pub(super) struct MetaFile {
     path: PathBuf,
     persisted: Mutex<u64>,
     reserve: PathBuf,
+    reserve_bytes: usize,
     has_reserve: AtomicBool,
 }
 
@@ -100,6 +103,7 @@ impl MetaFile {
             path: path.clone(),
             persisted: Mutex::new(0),
             reserve: dir.join(RESERVE_NAME),
+            reserve_bytes: reserve_bytes(&meta),
             has_reserve: AtomicBool::new(false),
         };
         if !is_whole {
@@ -149,8 +153,8 @@ impl MetaFile {
         }
         let fill = || {
             let file = self.disk.open(&self.reserve, true)?;
-            if file.size()? != RESERVE_BYTES as u64 {
-                file.write_at(&vec![0; RESERVE_BYTES], 0)?;
+            if file.size()? < self.reserve_bytes as u64 {
+                file.write_at(&vec![0; self.reserve_bytes], 0)?;
                 file.sync()?;
             }
             Ok::<(), io::Error>(())
@@ -160,6 +164,14 @@ impl MetaFile {
             // The space of an incomplete reserve is better left to other files.
             Err(_) => drop(self.disk.remove(&self.reserve)),
         }
+    }
+}
+
+fn reserve_bytes(meta: &SegmentMeta) -> usize {
+    let history = super::effective_history(meta);
+    match &meta.assignment {
+        Some(assignment) if quorum::fork::is_clone(assignment.volume, &history) => CLONE_RESERVE_BYTES,
+        _ => RESERVE_BYTES,
     }
 }
 

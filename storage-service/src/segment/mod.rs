@@ -15,6 +15,7 @@ mod append;
 pub mod catch_up;
 mod closed;
 mod control;
+mod fork;
 mod join;
 mod mend_log;
 mod meta_file;

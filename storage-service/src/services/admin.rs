@@ -8,6 +8,7 @@ use proto::v1::admin_server::Admin;
 use quorum::RequestContext;
 use quorum::segment::CreateRequest;
 use tokio::task::spawn_blocking;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use types::{Base, ClusterFacts, ContentItem, SegmentId, VolumeId, VolumeName};
 
@@ -129,6 +130,20 @@ fn reply(outcome: Result<(), NoAnswer>) -> Result<Response<v1::AdminReply>, Stat
 
 #[tonic::async_trait]
 impl Admin for AdminService {
+    type CloneSegmentStream = ReceiverStream<Result<v1::CloneReply, Status>>;
+
+    async fn clone_segment(
+        &self,
+        request: Request<Streaming<v1::CloneStep>>,
+    ) -> Result<Response<Self::CloneSegmentStream>, Status> {
+        let (segments, grant) = (Arc::clone(&self.segments), Grant::of(&request)?);
+        Ok(Response::new(super::clone::serve(
+            segments,
+            grant,
+            request.into_inner(),
+        )))
+    }
+
     async fn new_segment(
         &self,
         request: Request<v1::NewSegmentRequest>,

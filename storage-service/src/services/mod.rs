@@ -4,6 +4,7 @@
 
 mod admin;
 mod append_stream;
+mod clone;
 mod copy_pace;
 mod hold;
 mod pages;

@@ -2,6 +2,7 @@
 //! minutes.
 
 mod authority;
+mod clones;
 mod cuts;
 mod derived_copies;
 mod derived_damage;

@@ -6,6 +6,7 @@ mod attach_replica;
 mod beside_a_load;
 mod cache_size;
 mod cached;
+mod clone;
 mod commit;
 mod failover;
 mod figure;
@@ -44,7 +45,7 @@ use crate::{report, setup as machine};
 pub struct BenchOptions {
     /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, redo-stream, redo-records, ingest,
     /// rewrite, idle-volumes, scan,
-    /// pointread, cached, cache-size, attach, restart, import, lag, replica-redo, replica-cost, attach-replica, failover.
+    /// pointread, cached, cache-size, attach, restart, import, clone, lag, replica-redo, replica-cost, attach-replica, failover.
     names: Vec<String>,
     /// Also append the figures to this file.
     #[arg(long)]
@@ -71,7 +72,7 @@ pub struct BenchOptions {
     /// out.
     #[arg(long, default_value_t = 100_000)]
     tables: u32,
-    /// Import a cluster of this size in the benchmarks import and attach-replica, in GB.
+    /// Import a cluster of this size in the benchmarks import, clone and attach-replica, in GB.
     #[arg(long, default_value_t = 2.0)]
     import_gb: f64,
     /// Measure this many failovers of each kind in the benchmark failover.
@@ -90,7 +91,7 @@ pub struct BenchOptions {
 
 type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 21] = [
+const BENCHMARKS: [(&str, Benchmark); 22] = [
     ("commit", commit::run),
     ("beside-a-load", beside_a_load::run),
     ("wire", wire::run),
@@ -107,6 +108,7 @@ const BENCHMARKS: [(&str, Benchmark); 21] = [
     ("import", import::run),
     ("heal", heal::run),
     ("idle-volumes", idle_volumes::run),
+    ("clone", clone::run),
     ("lag", lag::run),
     ("replica-redo", replica_redo::run),
     ("replica-cost", replica_cost::run),

@@ -93,7 +93,8 @@ impl SegmentMachine {
         ]
     }
 
-    fn granted(&self) -> Granted {
+    /// Returns the state that a promise reports. Without a promise, the log may change at any time.
+    pub fn granted(&self) -> Granted {
         let membership = match &self.meta.assignment {
             Some(assignment) => assignment.membership.clone(),
             None => Membership {

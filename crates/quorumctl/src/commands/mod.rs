@@ -1,5 +1,6 @@
 //! One module for each command.
 
+mod clone;
 pub mod compute;
 mod export;
 pub mod failover;

@@ -8,6 +8,7 @@ use quorum::segment::SegmentState;
 use serde::Serialize;
 use types::{Lsn, Way};
 
+use super::clone::{self, CloneFlags};
 use super::export::{self, Export};
 use super::node::state_name;
 use super::volumes::{self, Create, Delete};
@@ -26,6 +27,11 @@ pub enum VolumeCommand {
         after_help = "Example:\n  quorumctl --nodes NODES volume create --name shop\n\nThe first server that starts with pg_quorum.volume set to the UUID imports its cluster. The UUID is that of --volume or\nof the token, or else a random one."
     )]
     Create(Create),
+    /// Create a writable copy of the volume without copying its data, and print its UUID
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume clone --name staging\n  quorumctl --nodes NODES --volume staging compute create -D /var/lib/postgresql/15/staging --port 5433\n\nThe volume's server may keep running. The clone has every commit that was acknowledged before the command. It has no\nreplication slots, and its subscriptions are disabled."
+    )]
+    Clone(CloneFlags),
     /// Delete a volume and all of its data
     #[command(
         after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume delete\n\nThe volume's writer must be stopped. The exit status is 1 if a member could not be deleted: repeat the command when\nits node is back."
@@ -48,6 +54,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &VolumeCommand) -> Result
         VolumeCommand::List => volumes::list(invocation).await,
         VolumeCommand::Create(create) => volumes::create(invocation, create).await,
         VolumeCommand::Delete(delete) => volumes::delete(invocation, delete).await,
+        VolumeCommand::Clone(flags) => clone::run(invocation, flags).await,
         VolumeCommand::Show => show(invocation).await,
         VolumeCommand::Export(export) => export::run(invocation, export).await,
     }

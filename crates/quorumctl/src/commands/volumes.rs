@@ -102,7 +102,17 @@ impl ListRow {
 }
 
 pub async fn list(invocation: &Invocation<'_>) -> Result<bool> {
-    let reports = probe(&invocation.config()?).await?;
+    let mut reports = probe(&invocation.config()?).await?;
+    if invocation.volume.is_none() {
+        for config in invocation.further_configs()? {
+            reports.extend(
+                probe(&config)
+                    .await?
+                    .into_iter()
+                    .filter(|report| report.outcome.is_ok()),
+            );
+        }
+    }
     let mut rows: Vec<ListRow> = VolumeList::of(&reports)
         .0
         .into_iter()

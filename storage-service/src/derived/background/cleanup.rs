@@ -11,7 +11,7 @@ use crate::derived::state::resets::{Dropped, ResetId};
 use crate::derived::store::{Space, StoreBatch, StoreView, VersionKey};
 
 /// Deletions in one commit.
-const DELETIONS_PER_BATCH: usize = 1000;
+pub const DELETIONS_PER_BATCH: usize = 1000;
 /// Resets whose deletions are made durable together.
 const RESETS_AT_ONCE: usize = 20_000;
 /// A key above all stored keys.

@@ -13,6 +13,9 @@ pub struct ImportedBase {
     /// Set in stores that an earlier version has copied from a peer page by page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<Copied>,
+    /// In a clone, the end of the log that it has from its original.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forked_at: Option<Lsn>,
 }
 
 /// The position in the log at which a copied store begins.
@@ -67,6 +70,7 @@ mod tests {
                 pg_major: 15,
             },
             copied: None,
+            forked_at: None,
         }
     }
 

@@ -142,6 +142,8 @@ impl<'a> Image<'a> {
         let stored = self.view.newest(Space::Meta, &key, self.stored_until)?;
         let bytes = decode(&stored.ok_or_else(damaged)?.1)?.ok_or_else(damaged)?;
         let mut control = ControlFile::parse(&bytes).map_err(|_| damaged())?;
+        // A clone has its original's file.
+        control.set_system_identifier(self.engine.facts().system_identifier);
         control.set_shut_down_at(&mark.checkpoint, mark.checkpoint.last_checkpoint);
         Ok(ContentItem::ControlFile(control.to_bytes().into()))
     }
@@ -215,12 +217,17 @@ impl<'a> Image<'a> {
     /// Adds databases, tablespaces, prepared transactions, replication origins and files.
     fn content(&self, overlay: &mut OverlayPart, out: &mut Out<'_>) -> Result<(), DerivedError> {
         let mut databases: BTreeMap<DatabaseKey, (Bytes, Bytes)> = BTreeMap::new();
-        self.each(&MetaRange::content(), overlay, |key, _, value| {
+        self.each(&MetaRange::content(), overlay, |key, lsn, value| {
             let damaged = || DerivedError::Damaged(format!("the value of {key:?}"));
             match key {
                 MetaKey::Database(database) => databases.entry(database).or_default().0 = value,
                 MetaKey::RelationMap(database) => databases.entry(database).or_default().1 = value,
-                MetaKey::Tablespace(spc) => out.item(ContentItem::Tablespace { spc, location: value }),
+                MetaKey::Tablespace(spc) => {
+                    // The location of an inherited tablespace belongs to the original's server.
+                    let is_inherited = self.engine.base.forked_at.is_some_and(|fork| lsn <= fork);
+                    let location = if is_inherited { Bytes::new() } else { value };
+                    out.item(ContentItem::Tablespace { spc, location });
+                }
                 MetaKey::Prepared(xid) => {
                     let value = PreparedValue::from_bytes(&value).ok_or_else(damaged)?;
                     out.item(ContentItem::PreparedTransaction {

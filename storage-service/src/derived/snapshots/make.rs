@@ -64,11 +64,7 @@ impl Derived {
     /// # Errors
     /// There is no page store, it is known to be damaged, or the disk fails. The caller then removes `root`.
     pub fn snapshot(&self, root: &Path) -> Result<Snapshot, DerivedError> {
-        make_directory(root)?;
-        let name = format!("{STORE_PREFIX}{}", uuid::Uuid::new_v4().simple());
-        let snapshot = self.snapshot_store(&root.join(&name))?;
-        replace_current(root, &name)?;
-        Ok(snapshot)
+        fill_root(root, |directory| self.snapshot_store(directory))
     }
 
     /// Creates `directory` as a snapshot of the page store alone.
@@ -80,4 +76,16 @@ impl Derived {
         let view = engine.store.snapshot(directory)?;
         Snapshot::of(view.as_ref())
     }
+}
+
+/// Creates `root` with a store that `link` makes in the directory that it is given.
+pub(super) fn fill_root(
+    root: &Path,
+    link: impl FnOnce(&Path) -> Result<Snapshot, DerivedError>,
+) -> Result<Snapshot, DerivedError> {
+    make_directory(root)?;
+    let name = format!("{STORE_PREFIX}{}", uuid::Uuid::new_v4().simple());
+    let snapshot = link(&root.join(&name))?;
+    replace_current(root, &name)?;
+    Ok(snapshot)
 }

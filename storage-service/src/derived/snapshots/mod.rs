@@ -4,10 +4,12 @@
 //! blocks on the disk, but never holds coalescing back.
 //!
 //! * `make`: a snapshot, and the log that it needs
+//! * `fork`: a snapshot becomes the pages of a clone
 //! * `listing`: its files, as a peer learns of them
 //! * `lend`: snapshots that are kept while peers copy them
 //! * `receive`: the copy of a peer's snapshot, which becomes the page store
 
+mod fork;
 mod lend;
 mod listing;
 mod make;
@@ -16,6 +18,7 @@ mod receive;
 use std::path::Path;
 use std::{fs, io};
 
+pub use fork::OpenSnapshot;
 pub(super) use lend::LentSnapshots;
 pub use lend::{LentSnapshot, MAX_SNAPSHOTS};
 pub use listing::{ListedFile, SnapshotListing};
@@ -23,7 +26,7 @@ pub use make::Snapshot;
 pub use receive::{CopyProgress, IncomingSnapshot};
 
 /// Removes a directory if it exists. A failure only costs space, so it is logged.
-fn remove_directory(directory: &Path) {
+pub(crate) fn remove_directory(directory: &Path) {
     if let Err(error) = fs::remove_dir_all(directory)
         && error.kind() != io::ErrorKind::NotFound
     {

@@ -77,6 +77,7 @@ impl Place {
             layout,
             settings: LogSettings {
                 file_bytes: self.file_bytes,
+                retention_bytes: 0,
                 ..LogSettings::default()
             },
         })

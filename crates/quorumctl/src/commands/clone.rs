@@ -1,0 +1,118 @@
+//! `quorumctl volume clone`.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use client::{ClientConfig, CloneError, Cloned, NewClone, VolumeList, clone_volume};
+use quorum::fork::ForkError;
+use serde_json::json;
+use token::TokenFile;
+use types::{Lsn, VolumeId, VolumeName};
+
+use crate::invocation::Invocation;
+use crate::output::{print_json, print_text};
+use crate::volume_tokens;
+
+#[derive(Args, Debug)]
+pub struct CloneFlags {
+    /// A name for the clone, which --volume accepts in place of the UUID
+    #[arg(long)]
+    name: Option<VolumeName>,
+    /// Leave out the WAL records that end after this position, such as 0/16B3748 [default: the end of the volume]
+    #[arg(long, value_name = "LSN")]
+    until: Option<Lsn>,
+    /// A token for a new volume, which becomes the clone [default: issue one, if the authority's token.key is beside the
+    /// file of --token]
+    #[arg(long, value_name = "FILE")]
+    clone_token: Option<PathBuf>,
+}
+
+pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool> {
+    let config = invocation.config()?;
+    if let Some(name) = &flags.name
+        && let Some(other) = invocation.volumes().await?.named(name).0.pop()
+    {
+        bail!("volume {other} already exists");
+    }
+    let token = clone_token(&config, flags).await?;
+    let new = NewClone {
+        volume: token
+            .as_ref()
+            .map(TokenFile::volume)
+            .transpose()?
+            .unwrap_or_else(VolumeId::random),
+        name: flags.name.clone(),
+        until: flags.until,
+        token,
+    };
+    let error = match clone_volume(&config, &new).await {
+        Ok(cloned) => return print(invocation, &new, &cloned).map(|()| true),
+        Err(error) => error,
+    };
+    // Deleting the remains of an incomplete clone needs its token.
+    if let (Some(issued), None) = (&new.token, &flags.clone_token)
+        && !matches!(error, CloneError::Incomplete { .. })
+    {
+        drop(std::fs::remove_file(issued.path()));
+    }
+    if let CloneError::NoFork {
+        reason: ForkError::TooOld { .. },
+        ..
+    } = error
+    {
+        bail!("{error}\nTo keep more from now on, start the nodes with a higher --backtrack-seconds");
+    }
+    Err(error.into())
+}
+
+async fn clone_token(config: &ClientConfig, flags: &CloneFlags) -> Result<Option<TokenFile>> {
+    let Some(path) = &flags.clone_token else {
+        return config.transport.token.as_ref().map(volume_tokens::issue).transpose().context(
+            "the clone needs a token of its own: create one with `quorumctl pki token --name NAME`, and pass it with --clone-token",
+        );
+    };
+    let token = TokenFile::new(path.clone());
+    let volume = token.volume()?;
+    let mut config = config.clone();
+    config.transport.token = Some(token.clone());
+    if VolumeList::query(&config)
+        .await?
+        .0
+        .iter()
+        .any(|listed| listed.volume == volume)
+    {
+        bail!("--clone-token is for volume {volume}, which already exists");
+    }
+    Ok(Some(token))
+}
+
+fn print(invocation: &Invocation<'_>, new: &NewClone, cloned: &Cloned) -> Result<()> {
+    let missing: Vec<String> = cloned
+        .missing
+        .iter()
+        .map(|member| member.node.to_string())
+        .collect();
+    let token = new.token.as_ref().map(TokenFile::path);
+    if !missing.is_empty() {
+        eprintln!(
+            "quorumctl: the clone has no segment on {} yet; its server or `quorumctl heal` repairs that",
+            missing.join(", ")
+        );
+    }
+    if invocation.json {
+        return print_json(&json!({
+            "volume": new.volume,
+            "name": new.name,
+            "original": cloned.original,
+            "lsn": cloned.lsn.0,
+            "system_identifier": cloned.system_identifier,
+            "token": token,
+            "missing_nodes": missing,
+        }));
+    }
+    if let Some(token) = token {
+        eprintln!("the clone's token is {}", token.display());
+    }
+    print_text(&format!("{}\n", new.volume))
+}

@@ -1,0 +1,62 @@
+//! Tokens for further volumes, which lie beside the user's token as `volume-<UUID>.token`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use token::{Claims, Role, TokenFile};
+use types::VolumeId;
+
+use crate::authority::issue_token;
+
+const PREFIX: &str = "volume-";
+
+fn path(token: &Path, volume: VolumeId) -> PathBuf {
+    token.with_file_name(format!("{PREFIX}{volume}.token"))
+}
+
+fn directory(token: &Path) -> PathBuf {
+    token.with_file_name(".")
+}
+
+/// Returns the file for `volume` if there is one and `token` is for another volume. Otherwise returns `token`.
+pub fn choose(token: PathBuf, volume: Option<VolumeId>) -> PathBuf {
+    let other = volume.filter(|volume| {
+        TokenFile::new(token.clone())
+            .volume()
+            .is_ok_and(|own| own != *volume)
+    });
+    other
+        .map(|volume| path(&token, volume))
+        .filter(|path| path.exists())
+        .unwrap_or(token)
+}
+
+/// Returns all such files beside `token`.
+pub fn all(token: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory(token)).into_iter().flatten().flatten();
+    let tokens = entries.filter(|entry| {
+        let name = entry.file_name();
+        name.to_str()
+            .and_then(|name| name.strip_prefix(PREFIX)?.strip_suffix(".token"))
+            .is_some()
+    });
+    tokens
+        .map(|entry| token.with_file_name(entry.file_name()))
+        .collect()
+}
+
+/// Issues a token for a new volume, which expires with `token`.
+///
+/// # Errors
+/// `token` is not in the directory of the authority, or the user may not use its key.
+pub fn issue(token: &TokenFile) -> Result<TokenFile> {
+    let volume = VolumeId::random();
+    let claims = Claims {
+        volume,
+        role: Role::Compute,
+        ..token.claims()?
+    };
+    issue_token(&directory(token.path()), &format!("{PREFIX}{volume}"), &claims)?;
+    Ok(TokenFile::new(path(token.path(), volume)))
+}

@@ -1,0 +1,87 @@
+//! Turns a snapshot into the pages of a clone.
+
+use std::path::Path;
+
+use types::Lsn;
+
+use super::Snapshot;
+use super::make::fill_root;
+use crate::derived::background::cleanup::{DELETIONS_PER_BATCH, END_OF_KEYS};
+use crate::derived::content::import::current_store;
+use crate::derived::engine::{open_store, recover};
+use crate::derived::state::meta_key::{MetaKey, VolumeItem, encode_value};
+use crate::derived::store::{PageStore, Space, StoreBatch};
+use crate::derived::{DerivedError, DerivedSettings};
+
+/// The page store of a snapshot, open without a log. Its functions block on disk I/O.
+pub struct OpenSnapshot(Box<dyn PageStore>);
+
+impl OpenSnapshot {
+    /// Opens a directory that [`crate::derived::Derived::snapshot`] has filled.
+    ///
+    /// # Errors
+    /// The snapshot is damaged, or the disk fails.
+    pub fn open(root: &Path, settings: &DerivedSettings) -> Result<OpenSnapshot, DerivedError> {
+        let missing = || DerivedError::Damaged(format!("{} has no page store", root.display()));
+        open_store(&current_store(root)?.ok_or_else(missing)?, settings).map(OpenSnapshot)
+    }
+
+    /// Fills the new directory `root` with the same snapshot.
+    ///
+    /// # Errors
+    /// The disk fails. The caller then removes `root`.
+    pub fn duplicate(&self, root: &Path) -> Result<Snapshot, DerivedError> {
+        fill_root(root, |directory| {
+            Snapshot::of(self.0.snapshot(directory)?.as_ref())
+        })
+    }
+
+    /// Deletes the versions above `lsn`, which is at or above the persisted position. A round that was under way has written
+    /// them, and a clone's own log would reach their LSNs with other records. This reads all keys.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn delete_above(&self, lsn: Lsn) -> Result<(), DerivedError> {
+        let view = self.0.view();
+        for space in [Space::Pages, Space::Meta] {
+            let (mut batch, mut deleted) = (StoreBatch::default(), 0_usize);
+            for version in view.versions(space, &[], END_OF_KEYS) {
+                let version = version?;
+                if version.lsn > lsn {
+                    batch.delete(space, &version);
+                    deleted += 1;
+                    if deleted.is_multiple_of(DELETIONS_PER_BATCH) {
+                        self.0.commit(std::mem::take(&mut batch))?;
+                    }
+                }
+            }
+            self.0.commit(batch)?;
+            self.0.flush(space)?;
+        }
+        Ok(())
+    }
+
+    /// Durably makes this the store of a clone that forks at `lsn`. Returns the start of the WAL segment in which a replica
+    /// would begin to replay, as of the persisted position. The log is needed from there on.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn fork(self, lsn: Lsn, system_identifier: u64) -> Result<Lsn, DerivedError> {
+        let (mut base, state) = recover(self.0.view().as_ref())?;
+        base.facts.system_identifier = system_identifier;
+        base.forked_at = Some(lsn);
+        let mut batch = StoreBatch::default();
+        let key = MetaKey::Volume(VolumeItem::Base).to_bytes();
+        batch.put(
+            Space::Meta,
+            &key,
+            base.begin(),
+            encode_value(&Some(base.to_bytes().into())),
+        );
+        self.0.commit(batch)?;
+        self.0.flush(Space::Meta)?;
+        let mark = state.mark_at_or_below(state.applied);
+        let redo = mark.map_or(Lsn::INVALID, |mark| mark.checkpoint.checkpoint.redo);
+        Ok(Lsn(redo.0 - redo.0 % u64::from(base.facts.wal_segment_bytes)))
+    }
+}

@@ -1,0 +1,166 @@
+//! Snapshots that a segment keeps with their log, so that a clone can begin at an earlier LSN.
+//!
+//! ```text
+//! backtrack/<applied>-<log_from>/     in hexadecimal; its age is that of the directory
+//! ```
+//! A snapshot covers every LSN since it was made, so the newest one that is older than the window is the oldest to keep. When
+//! the disk is short of room, the oldest ones are removed and none is made.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use std::{fs, io};
+
+use parking_lot::Mutex;
+use types::Lsn;
+
+use crate::derived::{Derived, DerivedError, OpenSnapshot, Snapshot, remove_directory};
+use crate::log::{DiskPressure, HotLog, LogHold};
+
+/// How many snapshots to make in the length of a window. Each may come to cost as much as the page store.
+const SNAPSHOTS_PER_WINDOW: u32 = 3;
+/// How often to check whether a snapshot is to be made or removed.
+const INTERVAL: Duration = Duration::from_secs(1);
+const UNFINISHED: &str = "new";
+
+/// The kept snapshots of one segment.
+pub struct Backtrack {
+    dir: PathBuf,
+    /// How far back to reach. Nothing is kept if it is zero.
+    window: Duration,
+    log: Arc<HotLog>,
+    /// Oldest first. Locked while a snapshot is open.
+    kept: Mutex<Vec<KeptSnapshot>>,
+}
+
+struct KeptSnapshot {
+    dir: PathBuf,
+    applied: Lsn,
+    log_from: Lsn,
+    made: SystemTime,
+    _log: LogHold,
+}
+
+impl KeptSnapshot {
+    fn load(dir: &Path, log: &HotLog) -> Option<KeptSnapshot> {
+        let (applied, log_from) = dir.file_name()?.to_str()?.split_once('-')?;
+        let lsn = |text| u64::from_str_radix(text, 16).ok().map(Lsn);
+        let log_from = lsn(log_from)?;
+        Some(KeptSnapshot {
+            dir: dir.to_owned(),
+            applied: lsn(applied)?,
+            log_from,
+            made: dir.metadata().ok()?.modified().ok()?,
+            _log: log.hold(log_from),
+        })
+    }
+
+    /// Ages must outlast the process, so they come from the wall clock. A wrong one changes only how much is kept.
+    fn age(&self) -> Duration {
+        self.made.elapsed().unwrap_or_else(|ahead| ahead.duration())
+    }
+}
+
+impl Backtrack {
+    /// Finds the snapshots in `dir`, and holds their log. Blocks.
+    pub(super) fn open(dir: PathBuf, window: Duration, log: Arc<HotLog>) -> Backtrack {
+        let mut kept = Vec::new();
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            match KeptSnapshot::load(&entry.path(), &log) {
+                Some(snapshot) if !window.is_zero() => kept.push(snapshot),
+                _ => remove_directory(&entry.path()),
+            }
+        }
+        kept.sort_by_key(|snapshot| snapshot.applied);
+        Backtrack {
+            dir,
+            window,
+            log,
+            kept: Mutex::new(kept),
+        }
+    }
+
+    /// Returns the position of the oldest snapshot.
+    pub(super) fn oldest(&self) -> Option<Lsn> {
+        self.kept.lock().first().map(|snapshot| snapshot.applied)
+    }
+
+    /// Fills `root` with the newest snapshot at or below `lsn`, if there is one. Blocks.
+    pub(super) fn duplicate(
+        &self,
+        lsn: Lsn,
+        root: &Path,
+        derived: &Derived,
+    ) -> Result<Option<Snapshot>, DerivedError> {
+        let kept = self.kept.lock();
+        let Some(snapshot) = kept.iter().rfind(|snapshot| snapshot.applied <= lsn) else {
+            return Ok(None);
+        };
+        OpenSnapshot::open(&snapshot.dir, derived.settings())?
+            .duplicate(root)
+            .map(Some)
+    }
+
+    /// Makes and removes snapshots until the task is aborted.
+    pub(super) async fn run(self: Arc<Self>, derived: Arc<Derived>) {
+        if self.window.is_zero() {
+            return;
+        }
+        loop {
+            let (this, derived) = (Arc::clone(&self), Arc::clone(&derived));
+            let round = tokio::task::spawn_blocking(move || this.round(&derived, this.log.disk_pressure()));
+            if let Err(error) = round.await.unwrap_or_else(|panic| Err(panic.into())) {
+                tracing::warn!(%error, "could not make a snapshot in {}", self.dir.display());
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    fn round(&self, derived: &Derived, pressure: DiskPressure) -> io::Result<()> {
+        let mut kept = self.kept.lock();
+        let outdated = kept
+            .iter()
+            .rposition(|snapshot| snapshot.age() >= self.window)
+            .unwrap_or(0);
+        let without_log = kept.partition_point(|snapshot| snapshot.log_from < self.log.begin());
+        let in_the_way = match pressure {
+            DiskPressure::Low => 0,
+            DiskPressure::Short => kept.len().min(1),
+            DiskPressure::Full => kept.len(),
+        };
+        if in_the_way > 0 {
+            tracing::warn!(
+                "the disk is nearly full: removing snapshots from {}",
+                self.dir.display()
+            );
+        }
+        let unfinished = self.dir.join(UNFINISHED);
+        for snapshot in kept.drain(..outdated.max(without_log).max(in_the_way)) {
+            // A crash must not leave half of a snapshot under its name.
+            let is_renamed = fs::rename(&snapshot.dir, &unfinished).is_ok();
+            remove_directory(if is_renamed { &unfinished } else { &snapshot.dir });
+        }
+        let applied = derived.applied_lsn();
+        let is_due = kept
+            .last()
+            .is_none_or(|last| last.applied < applied && last.age() >= self.window / SNAPSHOTS_PER_WINDOW);
+        if is_due && pressure == DiskPressure::Low && applied.is_valid() && derived.damage().is_none() {
+            kept.extend(
+                self.make(derived, &unfinished)
+                    .inspect_err(|_| remove_directory(&unfinished))?,
+            );
+        }
+        Ok(())
+    }
+
+    fn make(&self, derived: &Derived, unfinished: &Path) -> io::Result<Option<KeptSnapshot>> {
+        let _whole_log = self.log.hold(Lsn::INVALID);
+        let Snapshot {
+            applied, log_from, ..
+        } = derived.snapshot(unfinished).map_err(io::Error::other)?;
+        let dir = self.dir.join(format!("{:016x}-{:016x}", applied.0, log_from.0));
+        fs::rename(unfinished, &dir)?;
+        fs::File::open(&self.dir)?.sync_all()?;
+        Ok(KeptSnapshot::load(&dir, &self.log))
+    }
+}
