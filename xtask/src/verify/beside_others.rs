@@ -1,5 +1,4 @@
-//! A suite that runs beside the others: it takes the processor time that they leave, and prints its output when it has
-//! ended.
+//! Suites that run beside the others, one after the other. Their output is printed when all have ended.
 
 use std::thread::JoinHandle;
 
@@ -10,58 +9,60 @@ use super::tally::Tally;
 use super::{prepare, run};
 use crate::report;
 
-/// The priority (`nice`): about a tenth of what the other suites get. The servers and tests that the suite starts inherit it.
+/// The priority (`nice`) of a patient suite: about a tenth of what the others get. Its servers and tests inherit it.
 const NICE: i32 = 10;
 
-pub struct BesideOthers {
-    suite: Suite,
-    full: bool,
-    running: Option<JoinHandle<Result<(Tally, String)>>>,
-}
+pub struct BesideOthers(JoinHandle<Result<(Tally, String)>>);
 
 impl BesideOthers {
-    pub fn new(suite: Suite, full: bool) -> BesideOthers {
-        BesideOthers {
-            suite,
-            full,
-            running: None,
+    /// Starts the suites after preparing and building them, so that the others do not wait for a slow build. If that fails,
+    /// the suite tries again, and counts it as a failure.
+    pub fn start(mut suites: Vec<Suite>, full: bool) -> BesideOthers {
+        suites.sort_by_key(|suite| !suite.is_patient());
+        for suite in &suites {
+            report::step(&format!("Suite {}, beside the others", suite.name()));
+            if let Err(error) = prepare(suite).and_then(|()| suite.build()) {
+                report::detail(&format!("{error:#}"));
+            }
         }
-    }
-
-    /// Starts the suite after preparing and building it, so that the others do not wait for a slow build. If that fails,
-    /// [`BesideOthers::finish`] tries again, and counts it as a failure.
-    pub fn start(&mut self) {
-        if let Err(error) = prepare(&self.suite).and_then(|()| self.suite.build()) {
-            report::detail(&format!("{error:#}"));
-            return;
-        }
-        report::step(&format!("Suite {}, beside the others", self.suite.name()));
-        let (suite, full) = (self.suite.clone(), self.full);
-        self.running = Some(std::thread::spawn(move || {
-            // Linux accepts a thread ID in place of a process ID here. Without the lower priority the suite works as well.
-            let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
-            let mut output = String::new();
-            let tally = run(&suite, full, &mut |line| {
-                output.push_str(line);
-                output.push('\n');
-            })?;
+        BesideOthers(std::thread::spawn(move || {
+            let (mut tally, mut output) = (Tally::default(), String::new());
+            for suite in suites {
+                // A thread for each suite, because a priority cannot be raised again.
+                let (more, text) = join(std::thread::spawn(move || run_quietly(&suite, full)))?;
+                tally.add(&more);
+                output.push_str(&text);
+            }
             Ok((tally, output))
-        }));
+        }))
     }
 
-    /// Waits for the suite's end. Runs it now if it was not started.
+    /// Waits for the end of the suites.
     ///
     /// # Errors
-    /// The suite could not be run.
+    /// A suite could not be run.
     pub fn finish(self) -> Result<Tally> {
-        report::step(&format!("Suite {}: waiting for its end", self.suite.name()));
-        let Some(running) = self.running else {
-            return run(&self.suite, self.full, &mut |line| println!("{line}"));
-        };
-        let (tally, output) = running
-            .join()
-            .map_err(|_| anyhow!("the thread of suite {} has panicked", self.suite.name()))??;
+        let (tally, output) = join(self.0)?;
         print!("{output}");
         Ok(tally)
     }
+}
+
+fn run_quietly(suite: &Suite, full: bool) -> Result<(Tally, String)> {
+    if suite.is_patient() {
+        // Linux accepts a thread ID in place of a process ID here. Without the lower priority the suite works as well.
+        let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
+    }
+    let mut output = String::new();
+    let tally = run(suite, full, &mut |line| {
+        output.push_str(line);
+        output.push('\n');
+    })?;
+    Ok((tally, output))
+}
+
+fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
+    thread
+        .join()
+        .map_err(|_| anyhow!("the thread of a suite has panicked"))?
 }

@@ -49,30 +49,25 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
         bail!("cannot use --seeds or --seed without the suite sim");
     }
     setup::install_packages()?;
-    let patient = match chosen.len() {
-        1 => None,
-        _ => chosen
-            .iter()
-            .position(Suite::is_patient)
-            .map(|at| chosen.remove(at)),
-    };
-    let mut patient = patient.map(|suite| BesideOthers::new(suite, options.full));
+    let has_others = chosen
+        .iter()
+        .any(|suite| suite.needs_servers() && !suite.runs_beside_others());
+    let beside: Vec<Suite> = chosen
+        .extract_if(.., |suite| has_others && suite.runs_beside_others())
+        .collect();
+    let mut running = None;
     let mut tally = Tally::default();
-    let mut is_built = false;
     for suite in &chosen {
-        if suite.needs_servers() && !is_built {
+        if suite.needs_servers() && running.is_none() {
             setup::build_with_tests(&[])?;
             setup::install_extension(&Binaries::locate())?;
-            is_built = true;
-            if let Some(patient) = &mut patient {
-                patient.start();
-            }
+            running = Some(BesideOthers::start(beside.clone(), options.full));
         }
         report::step(&format!("Suite {}", suite.name()));
         tally.add(&run(suite, options.full, &mut |line| println!("{line}"))?);
     }
-    if let Some(patient) = patient {
-        tally.add(&patient.finish()?);
+    if let Some(running) = running {
+        tally.add(&running.finish()?);
     }
     // Printed last, so that the end of the output is enough to find them.
     for reason in &tally.reasons {

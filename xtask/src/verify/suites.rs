@@ -51,8 +51,17 @@ pub enum Suite {
 const STOCK_ONLY: [&str; 1] = ["redo"];
 /// System suites that run only when they are named, because they install packages that nothing else needs.
 const ON_REQUEST: [&str; 1] = ["extensions"];
+/// System suites that spend most of their time waiting for leases and timeouts.
+const MOSTLY_WAITING: [&str; 6] = [
+    "node_faults",
+    "ownership",
+    "quorum_loss",
+    "recovery",
+    "refusals",
+    "tls",
+];
 /// Where the ports of a suite begin that runs beside the others, above theirs.
-const PATIENT_PORT_BASE: &str = "18000";
+const BESIDE_PORT_BASE: &str = "18000";
 /// System suites that run PostgreSQL's own regression tests.
 const NEED_POSTGRES_SOURCE: [&str; 3] = ["recovery", "redo", "regress"];
 
@@ -135,6 +144,11 @@ impl Suite {
         STOCK_ONLY.contains(&self.name())
     }
 
+    /// Whether it runs at the same time as other system suites.
+    pub fn runs_beside_others(&self) -> bool {
+        self.is_patient() || MOSTLY_WAITING.contains(&self.name())
+    }
+
     /// Builds a system suite without running it.
     ///
     /// # Errors
@@ -192,8 +206,8 @@ impl Suite {
                 if full {
                     command.env("PG_QUORUM_TEST_FULL", "1");
                 }
-                if self.is_patient() {
-                    command.env("PG_QUORUM_TEST_PORT_BASE", PATIENT_PORT_BASE);
+                if self.runs_beside_others() {
+                    command.env("PG_QUORUM_TEST_PORT_BASE", BESIDE_PORT_BASE);
                 }
                 count_tests(name, &mut command, print)
             }
