@@ -25,17 +25,18 @@ fn says(cluster: &Cluster, index: usize) -> String {
     format!("{state} {message}\n{log}")
 }
 
+fn without_healing() -> Plan {
+    Plan {
+        settings: Settings::default().with("pg_quorum.replace_after", "-1"),
+        ..Plan::default()
+    }
+}
+
 /// A node that has lost its directory must not come back under its old name: its vote would not account for what it has
 /// acknowledged.
 #[test]
 fn a_node_with_an_empty_directory_does_not_vote() {
-    let mut cluster = Cluster::start_with(
-        "amnesia",
-        Plan {
-            settings: Settings::default().with("pg_quorum.replace_after", "-1"),
-            ..Plan::default()
-        },
-    );
+    let mut cluster = Cluster::start_with("amnesia", without_healing());
     let mut ledger = Ledger::prepare(&cluster.server, 1);
     let load = ledger.start(&cluster.server, 4);
     load.wait_for_progress(200, Duration::from_secs(60));
@@ -85,7 +86,7 @@ fn a_node_whose_disk_is_full_says_so_and_the_others_go_on() {
 /// with a shorter log than it promised, and its peers have what it lacks.
 #[test]
 fn a_log_that_is_corrupt_in_the_middle_is_mended_from_peers_and_counts_again() {
-    let mut cluster = Cluster::start("corrupt-log");
+    let mut cluster = Cluster::start_with("corrupt-log", without_healing());
     let mut ledger = Ledger::prepare(&cluster.server, 1);
     let load = ledger.start(&cluster.server, 4);
     load.wait_for_progress(500, Duration::from_secs(60));

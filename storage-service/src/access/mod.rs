@@ -139,6 +139,18 @@ impl Grant {
         self.may(Right::Write, own)
     }
 
+    /// Checks whether the request may take an empty node away from all volumes. That takes a node's certificate.
+    ///
+    /// # Errors
+    /// `permission_denied`.
+    pub fn may_drain_spare(&self) -> Result<(), Status> {
+        if self.is_for_all_volumes() {
+            return Ok(());
+        }
+        let reason = "the node is a spare for all volumes, so the request needs a storage node's certificate";
+        Err(self.refuse(Denial::NotPermitted(reason.to_owned())))
+    }
+
     fn is_for_all_volumes(&self) -> bool {
         self.access.keys.is_none() || self.peer() == Peer::Node
     }

@@ -219,8 +219,11 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SetDrainingRequest>,
     ) -> Result<Response<v1::AdminReply>, Status> {
-        Grant::of(&request)?
-            .may_manage_node(self.segments.list().iter().filter_map(ListedSegment::volume))?;
+        let (grant, kept) = (Grant::of(&request)?, self.segments.list());
+        grant.may_manage_node(kept.iter().filter_map(ListedSegment::volume))?;
+        if request.get_ref().is_draining && kept.iter().all(|listed| listed.condition.is_unassigned()) {
+            grant.may_drain_spare()?;
+        }
         let segments = Arc::clone(&self.segments);
         let set = spawn_blocking(move || segments.set_draining(request.into_inner().is_draining)).await;
         reply(set.unwrap_or_else(|panic| Err(panic.into())))

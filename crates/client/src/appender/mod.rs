@@ -207,13 +207,29 @@ impl Appender {
         }
     }
 
-    /// Returns the LSN up to which a write quorum of segments can serve pages, as last reported. [`Lsn::INVALID`] until
-    /// they have reported.
+    /// Returns the LSN up to which a write quorum of segments can serve pages, as last reported. If fewer segments stream and
+    /// have pages, it is the LSN that all of these have reached, so that the writer never waits for a copy of the pages.
+    /// [`Lsn::INVALID`] if there are none.
     pub fn indexed(&self) -> Lsn {
         let members = self.shared.members.borrow();
-        members
+        let now = Instant::now();
+        let indexed = |segment| {
+            let lane = members.lane(segment);
+            Some(lane.indexed)
+                .filter(|indexed| indexed.is_valid() && lane.condition(now).0 == LaneState::Streaming)
+        };
+        let complete = members
             .quorum
-            .write_complete(|segment| members.lane(segment).indexed)
+            .write_complete(|segment| indexed(segment).unwrap_or(Lsn::INVALID));
+        if complete.is_valid() {
+            return complete;
+        }
+        members
+            .links
+            .iter()
+            .filter_map(|link| indexed(link.segment()))
+            .min()
+            .unwrap_or(Lsn::INVALID)
     }
 
     /// Sets the lowest read point in use. Storage keeps what is needed to read at it. It never goes down.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorum::Monotonic;
-use quorum::writer::heal::{Cause, Decision, Planner, Waiting, joint_membership, rank_candidates};
+use quorum::writer::heal::{Cause, Condition, Decision, Planner, Waiting, joint_membership, rank_candidates};
 use tokio::sync::{mpsc, watch};
-use types::{Membership, NodeName, SegmentId, SegmentMember};
+use types::{Membership, NodeName, SegmentId, SegmentMember, Way};
 
 use super::nodes::{Nodes, candidates};
-use super::{HealingEvent, HealingProgress};
+use super::{CopyProgress, HealingEvent, HealingProgress};
 use crate::appender::Shared;
 use crate::slots::spread_slots;
 use crate::{Attachment, NodeReport};
@@ -25,6 +25,10 @@ const RETIRE_EVERY: Duration = Duration::from_mins(1);
 const SLOTS_PATIENCE: Duration = Duration::from_secs(10);
 /// How often to repeat that there is a problem.
 const WARN_EVERY: Duration = Duration::from_mins(10);
+/// How long to avoid a node for each of its setbacks.
+const SETBACK_PAUSE: Duration = Duration::from_secs(10);
+/// How long a copy of pages may make no progress before that is a problem.
+const COPY_PATIENCE: Duration = Duration::from_mins(3);
 
 type BeforeChange = Box<dyn Fn(&Attachment) -> Result<(), String> + Send + Sync>;
 
@@ -33,8 +37,10 @@ pub(super) struct Task {
     before_change: BeforeChange,
     events: mpsc::Sender<HealingEvent>,
     nodes: Nodes,
-    /// For each node, how many changes in a row with a new member there were taken back. Others are tried first.
-    setbacks: BTreeMap<NodeName, u32>,
+    /// For each node, how often in a row a new member there has not come to vote, and when that last happened.
+    setbacks: BTreeMap<NodeName, (u32, Instant)>,
+    /// The copies of pages, and when they last made progress.
+    copies: (BTreeMap<SegmentId, CopyProgress>, Instant),
     /// The version of the membership under which former members were last retired, and when.
     retired: (u64, Instant),
     /// When a problem was last reported. `None` after a step has succeeded.
@@ -49,6 +55,7 @@ impl Task {
             before_change,
             events,
             setbacks: BTreeMap::new(),
+            copies: (BTreeMap::new(), Instant::now()),
             retired: (0, Instant::now()),
             warned_at: None,
         }
@@ -65,6 +72,9 @@ impl Task {
         loop {
             tokio::time::sleep(pause).await;
             let (view, copies) = self.nodes.inspect().await;
+            if copies.is_empty() || copies != self.copies.0 {
+                self.copies = (copies.clone(), Instant::now());
+            }
             let now = Monotonic(origin.elapsed());
             planner.replace_after = *replace_after.borrow();
             for (member, address) in std::mem::take(&mut *self.shared.orders.lock()) {
@@ -89,6 +99,9 @@ impl Task {
     async fn carry_out(&mut self, decision: Decision) -> Result<String, String> {
         match decision {
             Decision::Healthy => Ok(String::new()),
+            Decision::Wait(Waiting::Pages) if self.copies.1.elapsed() > COPY_PATIENCE => Err(
+                "a member does not get its pages; see quorumctl node status, and its node's log".to_owned(),
+            ),
             Decision::Wait(waiting) => Ok(waiting.to_string()),
             Decision::Replace(due) => self.replace(due).await,
             Decision::Finish(new) => {
@@ -99,13 +112,18 @@ impl Task {
                 spread.map_err(|error| {
                     format!("cannot copy the replication slots to the new members: {error}")
                 })?;
-                self.setbacks.clear();
+                self.setbacks
+                    .retain(|node, _| new.members.iter().all(|member| member.node != *node));
                 self.propose(new, "the replacement is complete")
             }
             Decision::Revert(old) => {
-                for member in self.shared.attachment().membership.members {
-                    if old.member(member.segment).is_none() {
-                        *self.setbacks.entry(member.node).or_default() += 1;
+                let view = self.shared.view();
+                for member in view.membership.members {
+                    if member.way == Way::Joins
+                        && view.members[&member.segment].condition != Condition::Voting
+                    {
+                        let before = self.setbacks.get(&member.node).map_or(0, |(count, _)| *count);
+                        self.setbacks.insert(member.node, (before + 1, Instant::now()));
                     }
                 }
                 self.propose(old, "the replacement is taken back")
@@ -166,6 +184,17 @@ impl Task {
         ranked.sort_by_key(|candidate| self.setbacks.get(&candidate.node));
         let mut problems = Vec::new();
         for candidate in ranked {
+            if self
+                .setbacks
+                .get(&candidate.node)
+                .is_some_and(|(count, at)| at.elapsed() < SETBACK_PAUSE * *count)
+            {
+                problems.push(format!(
+                    "the last new segment on {} did not come to vote; see that node's log",
+                    candidate.node
+                ));
+                continue;
+            }
             match self.nodes.new_member(candidate, reports).await {
                 Ok(member) => return Ok(member),
                 Err(error) => problems.push(format!("{} {error}", candidate.node)),

@@ -92,7 +92,8 @@ impl Progress {
 
 pub async fn run(invocation: &Invocation<'_>, command: &HealCommand) -> Result<bool> {
     let config = invocation.config()?;
-    let deadline = Instant::now() + Duration::from_secs(command.replace_after);
+    let replace_after = Duration::from_secs(command.replace_after);
+    let began = Instant::now();
     let mut outcomes: Vec<Outcome> = Vec::new();
     let mut has_waited = false;
     loop {
@@ -101,21 +102,19 @@ pub async fn run(invocation: &Invocation<'_>, command: &HealCommand) -> Result<b
         open.retain(|volume, _| outcomes.iter().all(|outcome| outcome.volume != *volume));
         let mut is_waiting = false;
         for (volume, membership) in open {
-            let mut statuses = membership
-                .members
-                .iter()
-                .map(|member| find(&reports, member.segment));
-            let result = if !membership.is_joint() && statuses.all(|status| status.is_some_and(is_well)) {
-                Ok("healthy".to_owned())
-            } else if Instant::now() < deadline && has_unavailable_member(&membership, &reports) {
+            let is_waited_for = has_unavailable_member(&membership, &reports);
+            if is_waited_for && began.elapsed() < replace_after {
                 is_waiting = true;
                 continue;
+            }
+            let result = if is_healthy(&membership, &reports) {
+                Ok("healthy".to_owned())
             } else {
-                heal(&ClientConfig {
+                let config = ClientConfig {
                     volume: Some(volume),
                     ..config.clone()
-                })
-                .await
+                };
+                heal(&config, replace_after.max(LAST_WAIT), is_waited_for).await
             };
             outcomes.push(Outcome::of(volume, result));
         }
@@ -132,12 +131,17 @@ pub async fn run(invocation: &Invocation<'_>, command: &HealCommand) -> Result<b
     }
 }
 
-async fn heal(config: &ClientConfig) -> Result<String> {
+/// Heals one volume. With `has_waited`, members that are unavailable from the beginning get only a short wait.
+async fn heal(config: &ClientConfig, replace_after: Duration, has_waited: bool) -> Result<String> {
     let Some(mut maintenance) = Maintenance::begin(config, Some(LAST_WAIT)).await? else {
         return Ok("left to its server".to_owned());
     };
     let mut progress = Progress::new();
+    let began = Instant::now();
     while !maintenance.is_over() {
+        if !has_waited || began.elapsed() > 2 * LAST_WAIT {
+            maintenance.healer.set_replace_after(Some(replace_after));
+        }
         tokio::time::sleep(POLL).await;
         show_events(&mut maintenance)?;
         let state = maintenance.healer.progress();
@@ -205,7 +209,23 @@ pub(super) fn find(reports: &[NodeReport], segment: SegmentId) -> Option<&Segmen
 pub(super) fn is_well(status: &SegmentStatus) -> bool {
     status.state == SegmentState::Active
         && !status.is_left_behind
-        && (status.is_closed || status.indexed_lsn.is_valid())
+        && (status.indexed_lsn.is_valid() || (status.is_closed && status.counters.page_store_bytes > 0))
+}
+
+/// Whether all members are well. A closed segment does not catch up by itself, so it must have the durable log.
+fn is_healthy(membership: &Membership, reports: &[NodeReport]) -> bool {
+    let statuses = membership
+        .members
+        .iter()
+        .map(|member| find(reports, member.segment));
+    let vdl = statuses
+        .clone()
+        .flatten()
+        .map(|status| status.vdl)
+        .max()
+        .unwrap_or_default();
+    let is_complete = |status: &SegmentStatus| is_well(status) && (!status.is_closed || status.scl >= vdl);
+    !membership.is_joint() && statuses.into_iter().all(|status| status.is_some_and(is_complete))
 }
 
 fn has_unavailable_member(membership: &Membership, reports: &[NodeReport]) -> bool {

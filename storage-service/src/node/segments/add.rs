@@ -45,8 +45,11 @@ impl Segments {
         if self.is_draining() {
             return Err(self.refuse(Refusal::NoSpace, "is draining and takes no new segments"));
         }
-        let required = needed_bytes.saturating_mul(ROOM_PERCENT) / 100;
-        if self.free_bytes() < required {
+        // A copy of pages leaves the last tenth of the disk to the logs.
+        let total = self.dir.room().map_or(0, |room| room.total_bytes);
+        let reserve = if needed_bytes > 0 { total / 10 } else { 0 };
+        let required = needed_bytes.saturating_mul(ROOM_PERCENT) / 100 + reserve;
+        if self.free_bytes() < required && required < total {
             self.free_retired(Duration::ZERO);
         }
         let free = self.free_bytes();

@@ -109,8 +109,10 @@ impl Planner {
         };
         let old = next_membership(joint, joint.old_set());
         let new = next_membership(joint, joint.new_set());
-        let are_back = on_way(Way::Leaves)
-            .all(|(segment, member)| is_voting(member) && !self.orders.contains_key(&segment));
+        // Once the new members vote, the change goes on. An earlier holder may have had an order for it.
+        let are_back = !on_way(Way::Joins).all(|(_, member)| is_voting(member))
+            && on_way(Way::Leaves)
+                .all(|(segment, member)| is_voting(member) && !self.orders.contains_key(&segment));
         let has_failed =
             on_way(Way::Joins).any(|(segment, _)| self.failure(segment, JOIN_PATIENCE, now).is_some());
         if (are_back || has_failed || !has_quorum(view, &new, is_voting))

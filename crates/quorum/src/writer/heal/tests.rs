@@ -94,7 +94,8 @@ fn a_change_ends_only_when_a_quorum_has_membership_log_and_pages() {
 
 #[test]
 fn a_change_is_taken_back_when_the_member_returns_or_the_new_one_fails() {
-    assert_eq!(decide(&mut planner(), joint(), "vvvvvvp", 0), "ABCDEF");
+    assert_eq!(decide(&mut planner(), joint(), "vvvvvv.", 0), "ABCDEF");
+    assert_eq!(decide(&mut planner(), joint(), "vvvvvvp", 0), "Wait(Pages)");
     let planner = &mut planner();
     assert_eq!(decide(planner, joint(), "vvvvv..", 0), "Wait(Log)");
     assert_eq!(decide(planner, joint(), "vvvvv..", 60), "ABCDEF");
