@@ -43,6 +43,8 @@ const BUFFERS_PER_STEP: usize = 4096;
 const ROOM_DIVISOR: u64 = 2;
 /// The part of `pg_quorum.cache_size` to leave free, so that the first fetches do not push kept pages out.
 const SPARE_DIVISOR: u64 = 4;
+/// The most pages to copy: 512 MB. The copies are made while the old shared buffers still take their memory.
+const MAX_PAGES: u64 = (512 << 20) / BLOCK_SIZE as u64;
 
 thread_local! {
     static SAVED: Cell<Option<ReplicaPages>> = const { Cell::new(None) };
@@ -68,7 +70,7 @@ pub fn save(buffers: &LeftBuffers) {
     let most_pages = settings::cache_size_pages().map_or(u64::MAX, |limit| limit - limit / SPARE_DIVISOR);
     let mut pages = Vec::new();
     for index in most_used_first(buffers, began + time / RANKING_DIVISOR) {
-        if pages.len() as u64 >= most_pages || began.elapsed() >= time / COPYING_DIVISOR {
+        if pages.len() as u64 >= most_pages.min(MAX_PAGES) || began.elapsed() >= time / COPYING_DIVISOR {
             break;
         }
         let Ok(()) = pages.try_reserve(1) else { break };

@@ -180,6 +180,7 @@ fn seconds(time: SystemTime) -> u64 {
         .map_or(0, |since| since.as_secs())
 }
 
+#[expect(clippy::disallowed_methods, reason = "a pass outlasts the process")]
 fn now() -> u64 {
     seconds(SystemTime::now())
 }
