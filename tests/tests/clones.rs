@@ -331,10 +331,10 @@ fn a_clone_goes_back_to_any_lsn_that_is_kept() {
     ] {
         sql::execute(&mut client, statement);
     }
-    cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
     wait_for("the table's pages are gone", PATIENCE, || {
         cluster.status().iter().all(|node| node.applied_lsn > end + 9)
     });
+    cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
     restart_nodes(&mut cluster);
     for cloned in [recent, clone(&cluster, &until)] {
         assert_eq!(cloned.lsn, end);

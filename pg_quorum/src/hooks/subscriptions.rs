@@ -61,6 +61,8 @@ pub unsafe extern "C-unwind" fn before_worker_connects() {
     unsafe {
         let context = pg_sys::CurrentMemoryContext;
         pg_sys::StartTransactionCommand();
+        // `default_transaction_read_only` does not apply to the worker's own changes either.
+        pg_sys::XactReadOnly = false;
         pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
         detach_once();
         // Another process may have detached the subscription after this worker read it.

@@ -62,6 +62,14 @@ impl KeptSnapshot {
 }
 
 impl Backtrack {
+    /// The name of the snapshots' directory in that of the segment.
+    pub(super) const DIRECTORY: &str = "backtrack";
+
+    /// Whether the segment in this directory has snapshots. Blocks.
+    pub(super) fn has_snapshots(segment: &Path) -> bool {
+        fs::read_dir(segment.join(Backtrack::DIRECTORY)).is_ok_and(|mut entries| entries.next().is_some())
+    }
+
     /// Finds the snapshots in `dir`, and holds their log. Blocks.
     pub(super) fn open(dir: PathBuf, window: Duration, log: Arc<HotLog>) -> Backtrack {
         let mut kept = Vec::new();

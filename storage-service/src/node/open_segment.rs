@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use types::Lsn;
 
@@ -23,6 +24,9 @@ const PAUSE_AFTER_PANIC: Duration = Duration::from_secs(1);
 const SETTLE_PATIENCE: Duration = Duration::from_secs(1);
 const SETTLE_POLL: Duration = Duration::from_millis(5);
 
+/// How many clones of one segment may be in the making. Each takes a thread while it waits for its client.
+const CLONES_AT_A_TIME: usize = 4;
+
 /// An open segment. It is not closed for being idle while a request holds it.
 pub struct OpenSegment {
     pub segment: Arc<Segment>,
@@ -30,6 +34,7 @@ pub struct OpenSegment {
     /// The duration of requests that were answered with pages.
     pub page_request_time: Latency,
     pub(super) backtrack: Arc<Backtrack>,
+    pub(super) clone_permits: Semaphore,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -87,12 +92,17 @@ impl OpenSegment {
         let derived = Arc::new(derived);
         check_that_they_fit(&segment, &derived);
         segment.set_derived(Arc::clone(&derived) as Arc<dyn DerivedState>);
-        let backtrack = Backtrack::open(dir.join("backtrack"), config.backtrack, Arc::clone(segment.log()));
+        let backtrack = Backtrack::open(
+            dir.join(Backtrack::DIRECTORY),
+            config.backtrack,
+            Arc::clone(segment.log()),
+        );
         Ok(OpenSegment {
             backtrack: Arc::new(backtrack),
             segment,
             derived,
             page_request_time: Latency::default(),
+            clone_permits: Semaphore::new(CLONES_AT_A_TIME),
             tasks: Mutex::default(),
         })
     }

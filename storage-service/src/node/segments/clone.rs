@@ -33,6 +33,12 @@ impl Segments {
         if self.is_draining() || log.disk_pressure() == DiskPressure::Full {
             return Err(self.refuse(Refusal::NoSpace, "is draining or full, and takes no new segments"));
         }
+        let Ok(_permit) = original.clone_permits.try_acquire() else {
+            return Err(self.refuse(
+                Refusal::NoSpace,
+                "is busy with other clones of this volume; try again",
+            ));
+        };
         let label = VolumeLabel {
             volume: request.clone,
             name: request.name.clone(),

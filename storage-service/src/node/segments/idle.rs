@@ -7,6 +7,7 @@ use tokio::task::spawn_blocking;
 
 use super::{Condition, Entry, Removal, Segments};
 use crate::node::NoAnswer;
+use crate::node::backtrack::Backtrack;
 
 /// How often to check the segments.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -65,6 +66,14 @@ impl Segments {
         let is_overdue = entry.label.is_none() || entry.known_since.elapsed() >= self.config.keep_unassigned;
         if is_overdue && entry.condition().is_unassigned() {
             return tokio::spawn(Arc::clone(self).remove_in_turn(entry, Removal::Unassigned)).await?;
+        }
+        // Only an open segment gives up its snapshots and their log.
+        if !self.config.backtrack.is_zero() && matches!(entry.condition(), Condition::Closed(_)) {
+            let (this, dir) = (Arc::clone(self), self.dir.segment(entry.segment));
+            if spawn_blocking(move || this.is_short_of_room() && Backtrack::has_snapshots(&dir)).await? {
+                entry.note_request();
+                return self.open(entry).await.map(drop);
+            }
         }
         if self.is_idle(&entry, &entry.condition.lock()) {
             return tokio::spawn(Arc::clone(self).close_in_turn(entry)).await?;
