@@ -79,7 +79,7 @@ fn commits_of_a_second(rig: &Rig) -> Result<Vec<f64>> {
 
 /// Returns the rate of `cp` and `sync` for a node's directory beside the same load, in MB/s.
 fn local_copy_rate(rig: &Rig, data: &Path) -> Result<f64> {
-    let copy = rig.root().join("copy");
+    let copy = data.with_file_name("copy");
     let seconds = std::thread::scope(|scope| {
         let copying = scope.spawn(|| {
             let began = Instant::now();

@@ -44,8 +44,8 @@ use crate::{report, setup as machine};
 #[derive(Args)]
 pub struct BenchOptions {
     /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, redo-stream, redo-records, ingest,
-    /// rewrite, idle-volumes, scan,
-    /// pointread, cached, cache-size, attach, restart, import, clone, lag, replica-redo, replica-cost, attach-replica, failover.
+    /// rewrite, idle-volumes, scan, pointread, cached, cache-size, attach, restart, import, clone, heal, lag,
+    /// replica-redo, replica-cost, attach-replica, failover.
     names: Vec<String>,
     /// Also append the figures to this file.
     #[arg(long)]
@@ -72,7 +72,7 @@ pub struct BenchOptions {
     /// out.
     #[arg(long, default_value_t = 100_000)]
     tables: u32,
-    /// Import a cluster of this size in the benchmarks import, clone and attach-replica, in GB.
+    /// Import a cluster of this size in the benchmarks import, clone, heal and attach-replica, in GB.
     #[arg(long, default_value_t = 2.0)]
     import_gb: f64,
     /// Measure this many failovers of each kind in the benchmark failover.
