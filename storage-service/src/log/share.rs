@@ -41,14 +41,7 @@ impl HotLog {
     /// # Errors
     /// As for [`HotLog::read_records`].
     pub fn record_end_at_or_below(&self, lsn: Lsn) -> io::Result<Lsn> {
-        let mut end = {
-            let contents = self.contents.read();
-            contents
-                .places
-                .range(..=lsn)
-                .next_back()
-                .map_or(contents.begin, |(end, _)| *end)
-        };
+        let mut end = self.record_end_before(lsn);
         while let Some(run) = self.read_run(end, lsn, READ_BYTES)? {
             end = run.end;
         }

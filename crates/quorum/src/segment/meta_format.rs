@@ -465,6 +465,25 @@ mod tests {
         }
     }
 
+    fn file_of(version: u32, body: &[u8]) -> Vec<u8> {
+        let header = [version, body.len() as u32, crc32c::crc32c(body)].map(u32::to_le_bytes);
+        [MAGIC, header.as_flattened(), body].concat()
+    }
+
+    #[test]
+    fn format_2_is_read_as_one_set_without_a_stamp() {
+        let mut meta = full();
+        let membership = &mut meta.assignment.as_mut().unwrap().membership;
+        (membership.stamp, membership.members[0].way) = (Epoch::NONE, Way::Stays);
+        let mut body = encode_meta(&meta).split_off(HEADER_BYTES);
+        let way = body.windows(5).position(|text| text == b":7101").unwrap() + 5;
+        let volume_end = (4 + meta.node.0.len()) + 16 + 1 + 16;
+        body.remove(way);
+        body.drain(volume_end + 8..volume_end + 8 + 24);
+        body.splice(volume_end..volume_end, [0; 4]);
+        assert_eq!(decode_meta(&file_of(2, &body)), Ok(meta));
+    }
+
     #[test]
     fn every_single_wrong_byte_is_noticed() {
         let good = encode_meta(&full());
@@ -492,12 +511,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_body_makes_the_decoder_panic(body in proptest::collection::vec(any::<u8>(), 0..300)) {
-            let mut file = Vec::from(*MAGIC);
-            file.extend_from_slice(&VERSION.to_le_bytes());
-            file.extend_from_slice(&(body.len() as u32).to_le_bytes());
-            file.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
-            file.extend_from_slice(&body);
-            let _ = decode_meta(&file);
+            let _ = decode_meta(&file_of(VERSION, &body));
         }
     }
 }
