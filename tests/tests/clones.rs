@@ -103,12 +103,12 @@ fn with_node_flags(flags: &str) -> Plan {
     }
 }
 
-/// Returns pgbench's scale. At full length that is 10 GB, or a twelfth of the free space.
+/// Returns pgbench's scale. At full length that is 10 GB, or a seventh of the free space.
 fn scale(cluster: &Cluster) -> i32 {
     const BYTES_PER_SCALE: u64 = 15 << 20;
     let free = pgdata::available_bytes(&cluster.layout.root).expect("the free space");
     if is_full() {
-        ((free / 12).min(10 << 30) / BYTES_PER_SCALE).max(1) as i32
+        ((free / 7).min(10 << 30) / BYTES_PER_SCALE).max(1) as i32
     } else {
         1
     }

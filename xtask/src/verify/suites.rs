@@ -182,7 +182,14 @@ impl Suite {
                 Ok(Tally::default())
             }
             Suite::Unit => {
-                let arguments = ["test", "--release", "--workspace", "--exclude", "pg-quorum-tests"];
+                let arguments = [
+                    "test",
+                    "--release",
+                    "--no-fail-fast",
+                    "--workspace",
+                    "--exclude",
+                    "pg-quorum-tests",
+                ];
                 count_tests("unit", &mut cargo(&arguments), print)
             }
             Suite::Model => count_tests(self.name(), &mut protocol_test("model", full), print),

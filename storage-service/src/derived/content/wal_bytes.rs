@@ -109,9 +109,11 @@ impl<'a> WalBytesReader<'a> {
         };
         match (MetaKey::from_bytes(&version.key), value) {
             (Some(MetaKey::WalPrefix(lsn)), Some(wal)) if lsn + wal.len() as u64 > self.at => {
-                // A clone has its original's prefix.
                 let mut wal = wal.to_vec();
-                wal::stamp_system_identifier(self.engine.facts(), lsn, &mut wal);
+                // A clone has its original's prefix.
+                if self.engine.base.forked_at.is_some() {
+                    wal::stamp_system_identifier(self.engine.facts(), lsn, &mut wal);
+                }
                 Ok((lsn, wal))
             }
             _ => Err(too_old()),
