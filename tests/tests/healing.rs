@@ -195,9 +195,11 @@ fn a_server_starts_after_its_volume_was_healed() {
     let [gone] = members(&cluster, [2]);
     cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
     let heal = |cluster: &Cluster| capture(cluster.quorumctl().arg("heal")).expect("quorumctl heal");
+    // The clone has a token of its own.
+    capture(cluster.quorumctl().args(["volume", "clone"])).expect("quorumctl volume clone");
     cluster.wipe_node(2);
-    assert!(heal(&cluster).contains("healed"));
-    assert!(heal(&cluster).contains("healthy"));
+    assert_eq!(heal(&cluster).matches("healed").count(), 2);
+    assert_eq!(heal(&cluster).matches("healthy").count(), 2);
     cluster.kill_node(0);
     cluster.kill_node(1);
     cluster.start_server();

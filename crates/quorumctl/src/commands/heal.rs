@@ -1,6 +1,7 @@
 //! `quorumctl heal`: heals volumes that have no server.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -91,17 +92,23 @@ impl Progress {
 }
 
 pub async fn run(invocation: &Invocation<'_>, command: &HealCommand) -> Result<bool> {
-    let config = invocation.config()?;
     let replace_after = Duration::from_secs(command.replace_after);
     let began = Instant::now();
     let mut outcomes: Vec<Outcome> = Vec::new();
     let mut has_waited = false;
     loop {
-        let reports = probe_with_members(&config).await?;
-        let mut open = memberships(&reports);
+        let mut open = find_volumes(invocation).await?;
         open.retain(|volume, _| outcomes.iter().all(|outcome| outcome.volume != *volume));
         let mut is_waiting = false;
-        for (volume, membership) in open {
+        for (
+            volume,
+            FoundVolume {
+                config,
+                membership,
+                reports,
+            },
+        ) in open
+        {
             let is_waited_for = has_unavailable_member(&membership, &reports);
             if is_waited_for && began.elapsed() < replace_after {
                 is_waiting = true;
@@ -110,10 +117,6 @@ pub async fn run(invocation: &Invocation<'_>, command: &HealCommand) -> Result<b
             let result = if is_healthy(&membership, &reports) {
                 Ok("healthy".to_owned())
             } else {
-                let config = ClientConfig {
-                    volume: Some(volume),
-                    ..config.clone()
-                };
                 heal(&config, replace_after.max(LAST_WAIT), is_waited_for).await
             };
             outcomes.push(Outcome::of(volume, result));
@@ -168,6 +171,55 @@ pub(super) fn show_events(maintenance: &mut Maintenance) -> Result<()> {
     Ok(())
 }
 
+/// A volume with content.
+pub(super) struct FoundVolume {
+    /// Names the volume, and has its token.
+    pub config: ClientConfig,
+    pub membership: Membership,
+    reports: Rc<[NodeReport]>,
+}
+
+/// Finds the volume of `--volume`, or else all that the user's tokens show.
+///
+/// # Errors
+/// No node answers.
+pub(super) async fn find_volumes(invocation: &Invocation<'_>) -> Result<BTreeMap<VolumeId, FoundVolume>> {
+    let first = invocation.config()?;
+    let mut surveys = vec![(probe_with_members(&first).await?, first)];
+    if invocation.volume.is_none() {
+        for config in invocation.further_configs()? {
+            match probe_with_members(&config).await {
+                Ok(reports) => surveys.push((reports, config)),
+                Err(error) => eprintln!("quorumctl: skipping the volume of a further token: {error:#}"),
+            }
+        }
+    }
+    let mut found = BTreeMap::new();
+    for (reports, mut config) in surveys {
+        let reports: Rc<[NodeReport]> = reports.into();
+        // A node's certificate shows all volumes with each token.
+        let permitted = config
+            .transport
+            .token
+            .as_ref()
+            .and_then(|token| token.volume().ok());
+        for (volume, membership) in memberships(&reports) {
+            if permitted == Some(volume) || !found.contains_key(&volume) {
+                config.volume = Some(volume);
+                found.insert(
+                    volume,
+                    FoundVolume {
+                        config: config.clone(),
+                        membership,
+                        reports: reports.clone(),
+                    },
+                );
+            }
+        }
+    }
+    Ok(found)
+}
+
 /// Asks the configured nodes, and the nodes of all members that they know of.
 ///
 /// # Errors
@@ -190,7 +242,7 @@ pub(super) async fn probe_with_members(config: &ClientConfig) -> Result<Vec<Node
 }
 
 /// Returns the highest membership of each volume that has content.
-pub(super) fn memberships(reports: &[NodeReport]) -> BTreeMap<VolumeId, Membership> {
+fn memberships(reports: &[NodeReport]) -> BTreeMap<VolumeId, Membership> {
     let segments = reports
         .iter()
         .flat_map(NodeReport::segments)

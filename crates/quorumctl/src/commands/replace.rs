@@ -9,7 +9,9 @@ use client::{ClientConfig, Maintenance, NodeAdmin, candidates, observe_volume, o
 use quorum::writer::heal::{Candidate, Cause, rank_candidates};
 use types::{Membership, SegmentMember};
 
-use super::heal::{Outcome, POLL, Progress, find, is_well, memberships, probe_with_members, show_events};
+use super::heal::{
+    FoundVolume, Outcome, POLL, Progress, find, find_volumes, is_well, probe_with_members, show_events,
+};
 use crate::invocation::Invocation;
 use crate::output::bytes;
 
@@ -38,14 +40,14 @@ pub async fn drain(invocation: &Invocation<'_>, node: &str, is_undone: bool) -> 
     let outcomes = if is_undone {
         Vec::new()
     } else {
-        move_all(config, node, None).await?
+        move_all(invocation, node, None).await?
     };
     Outcome::print(invocation, &outcomes)
 }
 
 /// Moves the segments of a node, which need not answer.
 pub async fn replace(invocation: &Invocation<'_>, node: &str, with: Option<&str>) -> Result<bool> {
-    let outcomes = move_all(invocation.config()?, node, with).await?;
+    let outcomes = move_all(invocation, node, with).await?;
     ensure!(
         !outcomes.is_empty(),
         "no volume has a member on a node named {node}"
@@ -53,15 +55,22 @@ pub async fn replace(invocation: &Invocation<'_>, node: &str, with: Option<&str>
     Outcome::print(invocation, &outcomes)
 }
 
-async fn move_all(mut config: ClientConfig, node: &str, with: Option<&str>) -> Result<Vec<Outcome>> {
-    if let Some(address) = with.filter(|address| config.nodes.iter().all(|known| known != address)) {
-        config
-            .nodes
-            .extend(ClientConfig::parse(address).context("--with")?.nodes);
-    }
+async fn move_all(invocation: &Invocation<'_>, node: &str, with: Option<&str>) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
-    for (volume, membership) in memberships(&probe_with_members(&config).await?) {
-        config.volume = Some(volume);
+    for (
+        volume,
+        FoundVolume {
+            mut config,
+            membership,
+            ..
+        },
+    ) in find_volumes(invocation).await?
+    {
+        if let Some(address) = with.filter(|address| config.nodes.iter().all(|known| known != address)) {
+            config
+                .nodes
+                .extend(ClientConfig::parse(address).context("--with")?.nodes);
+        }
         if let Some(old) = membership.members.iter().find(|member| member.node.0 == node) {
             outcomes.push(Outcome::of(
                 volume,
