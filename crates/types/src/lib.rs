@@ -10,6 +10,7 @@ mod identity;
 mod lsn;
 mod membership;
 mod page;
+mod pg_major;
 mod volume_name;
 
 pub use cluster::{Base, ClusterFacts, VolumeControl, is_wal_segment_size};
@@ -21,4 +22,5 @@ pub use membership::{Membership, SegmentMember, Way};
 pub use page::{
     BLOCK_SIZE, DatabaseKey, ForkNumber, PAGE_KEY_BYTES, PageKey, RelFileNode, RelFork, SlruKind,
 };
+pub use pg_major::{PgMajor, UnsupportedMajor};
 pub use volume_name::{InvalidVolumeName, VolumeName};

@@ -1,0 +1,1 @@
+//! A volume's WAL and snapshots in an object store.
