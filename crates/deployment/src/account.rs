@@ -31,7 +31,7 @@ impl Account {
         }
         let passwd = std::fs::read_to_string("/etc/passwd").context("read /etc/passwd")?;
         let Some(ids) = find_ids(&passwd, "postgres") else {
-            bail!("there is no user postgres: install the package postgresql-15 first");
+            bail!("there is no user postgres: install the package postgresql-common first");
         };
         Ok(Account {
             name: "postgres".to_owned(),

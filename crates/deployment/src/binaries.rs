@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use types::PgMajor;
 
-use crate::{Account, capture};
+use crate::{Account, capture, distribution_major, installation_root};
 
 /// The workspace's root directory.
 pub fn workspace_root() -> PathBuf {
@@ -13,14 +14,14 @@ pub fn workspace_root() -> PathBuf {
 }
 
 /// The directory for build output.
-pub(crate) fn target_directory() -> PathBuf {
+pub fn target_directory() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace_root().join("target"), PathBuf::from)
 }
 
-/// Directories of PostgreSQL 15 and of this workspace's release build.
+/// Directories of one major version of PostgreSQL and of this workspace's release build.
 #[derive(Clone, Debug)]
 pub struct Binaries {
-    pg_config: PathBuf,
+    pub major: PgMajor,
     /// `postgres`, `initdb`, `pg_ctl` and the clients.
     pub postgres: PathBuf,
     /// `quorumd` and `quorumctl`. [`Binaries::copy_to`] replaces them with copies.
@@ -28,16 +29,26 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// Locates Debian's PostgreSQL 15, or the one whose `pg_config` the environment names, and the release build.
+    /// The environment variable that chooses the major version for [`Binaries::locate`].
+    pub const MAJOR_VARIABLE: &str = "PG_QUORUM_POSTGRES";
+
+    /// Locates the major version that the environment names, or else the distribution's.
+    ///
+    /// # Panics
+    /// If the environment names an unsupported version.
     pub fn locate() -> Binaries {
-        let pg_config = std::env::var_os("PGRX_PG_CONFIG_PATH").map_or_else(
-            || PathBuf::from("/usr/lib/postgresql/15/bin/pg_config"),
-            PathBuf::from,
-        );
-        let postgres = pg_config.parent().map_or_else(PathBuf::new, Path::to_owned);
+        match std::env::var(Self::MAJOR_VARIABLE).map(|text| text.parse()) {
+            Ok(Ok(major)) => Binaries::of(major),
+            Ok(Err(error)) => panic!("invalid {}: {error}", Self::MAJOR_VARIABLE),
+            Err(_) => Binaries::of(distribution_major()),
+        }
+    }
+
+    /// Locates this major version and the release build, whether or not they exist.
+    pub fn of(major: PgMajor) -> Binaries {
         Binaries {
-            pg_config,
-            postgres,
+            major,
+            postgres: installation_root(major).join(format!("usr/lib/postgresql/{major}/bin")),
             ours: target_directory().join("release"),
         }
     }
@@ -55,9 +66,9 @@ impl Binaries {
         self.ours.join("quorumctl")
     }
 
-    /// Returns the path of the extension's library in the build output.
+    /// Returns the path of the extension's library for this major version in the build output.
     pub fn built_library(&self) -> PathBuf {
-        self.ours.join("libpg_quorum.so")
+        target_directory().join(format!("release/pg{}/libpg_quorum.so", self.major))
     }
 
     /// Returns one of `pg_config`'s directories, such as `--pkglibdir`.
@@ -65,7 +76,7 @@ impl Binaries {
     /// # Errors
     /// If `pg_config` is not installed.
     pub fn pg_config(&self, option: &str) -> Result<PathBuf> {
-        let mut command = std::process::Command::new(&self.pg_config);
+        let mut command = std::process::Command::new(self.postgres("pg_config"));
         command.arg(option);
         Ok(PathBuf::from(capture(&mut command)?.trim()))
     }
