@@ -66,12 +66,16 @@ impl PostgresTests {
             .create_dir(&output_directory)
             .expect("make the output directory");
         let input = directory.join("input");
+        // Scripts of another minor release come with their own psql.
+        let clients = Some(directory.join("libraries"))
+            .filter(|libraries| libraries.join("psql").exists())
+            .unwrap_or_else(|| server.binaries.postgres.clone());
         let mut command = account.command(program.expect("find the test program"));
         command
             .current_dir(&output_directory)
             .arg(format!("--inputdir={}", input.display()))
             .arg(format!("--outputdir={}", output_directory.display()))
-            .arg(format!("--bindir={}", server.binaries.postgres.display()))
+            .arg(format!("--bindir={}", clients.display()))
             .arg(format!("--dlpath={}", directory.join("libraries").display()))
             .arg(format!("--schedule={}", input.join(schedule).display()))
             .arg(format!("--port={}", server.port))
