@@ -3,7 +3,9 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use deployment::{NodeProcess, Server, Settings, ShutdownMode, as_root, capture, run};
+use deployment::{
+    Binaries, NodeProcess, Server, Settings, ShutdownMode, as_root, capture, distribution_major, run,
+};
 use pg_quorum_tests::checks::{assert_same_dump, check_everything, dump};
 use pg_quorum_tests::cluster::{Cluster, Plan, refused_start};
 use pg_quorum_tests::{sql, wait_for};
@@ -391,6 +393,10 @@ fn a_cluster_that_has_moved_on_since_its_import_was_interrupted_keeps_its_rows()
 /// A cluster as created by Debian, with its configuration in /etc, outside of its data directory.
 #[test]
 fn a_debian_cluster_is_adopted_where_it_is() {
+    if Binaries::locate().major != distribution_major() {
+        println!("pg_createcluster does not know an unpacked server: see the suite packages");
+        return;
+    }
     let cluster = Cluster::nodes_only("debian", Plan::default());
     let name = format!("pgq{}", std::process::id());
     let debian = DebianCluster::create(&cluster, &name);
@@ -425,7 +431,11 @@ struct DebianCluster {
 impl DebianCluster {
     /// Returns the path of a configuration file that is not one of Debian's own.
     fn added_settings(&self) -> String {
-        format!("/etc/postgresql/15/{}/conf.d/quorum.conf", self.name)
+        format!(
+            "/etc/postgresql/{}/{}/conf.d/quorum.conf",
+            distribution_major(),
+            self.name
+        )
     }
 
     fn create(cluster: &Cluster, name: &str) -> DebianCluster {
@@ -433,7 +443,7 @@ impl DebianCluster {
         let mut command = as_root("pg_createcluster").expect("root");
         command
             .args([
-                "15",
+                &distribution_major().to_string(),
                 name,
                 "--start-conf",
                 "manual",
@@ -456,7 +466,12 @@ impl DebianCluster {
     fn control(&self, action: &str) {
         let mut command = as_root("pg_ctlcluster").expect("root");
         // If systemd is running, it would start the cluster as a service of its own.
-        command.args(["--skip-systemctl-redirect", "15", &self.name, action]);
+        command.args([
+            "--skip-systemctl-redirect",
+            &distribution_major().to_string(),
+            &self.name,
+            action,
+        ]);
         capture(&mut command).expect("pg_ctlcluster");
     }
 }
@@ -467,7 +482,10 @@ impl Drop for DebianCluster {
         let added = self.added_settings();
         let steps: [(&str, &[&str]); 2] = [
             ("rm", &["-f", &added]),
-            ("pg_dropcluster", &["--stop", "15", &self.name]),
+            (
+                "pg_dropcluster",
+                &["--stop", &distribution_major().to_string(), &self.name],
+            ),
         ];
         for (program, arguments) in steps {
             let done = as_root(program).and_then(|mut command| capture(command.args(arguments)));

@@ -1,10 +1,11 @@
-//! `cargo xtask`: setup, tests and benchmarks.
+//! `cargo xtask`: setup, tests, benchmarks and packages.
 //!
 //! It needs only Rust. On a Debian machine it installs whatever else is missing, and reports that.
 
 mod bench;
 mod cluster;
 mod fuzz;
+mod package;
 mod report;
 mod setup;
 mod verify;
@@ -16,7 +17,10 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", about = "Setup, tests and benchmarks of pg_quorum")]
+#[command(
+    name = "cargo xtask",
+    about = "Setup, tests, benchmarks and packages of pg_quorum"
+)]
 struct Arguments {
     #[command(subcommand)]
     command: Task,
@@ -47,6 +51,10 @@ enum Task {
     ///
     /// Example: cargo xtask bench commit --seconds 10 --json figures.json
     Bench(bench::BenchOptions),
+    /// Build Debian packages into target/packages, with a directory for each version of PostgreSQL.
+    ///
+    /// Example: cargo xtask package --postgres 17
+    Package(package::PackageOptions),
 }
 
 fn main() -> ExitCode {
@@ -65,6 +73,7 @@ fn dispatch(arguments: Arguments) -> Result<ExitCode> {
         Task::Down { dir } => cluster::down(&dir).map(|()| ExitCode::SUCCESS),
         Task::Test(options) => verify::test(&options),
         Task::Fuzz(options) => fuzz::fuzz(&options),
+        Task::Package(options) => package::package(&options).map(|()| ExitCode::SUCCESS),
         Task::Bench(options) => bench::bench(&options).map(|()| ExitCode::SUCCESS),
     }
 }

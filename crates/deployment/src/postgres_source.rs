@@ -3,10 +3,9 @@
 //! `cargo xtask test` fetches and builds it once for each version; tests only look it up here.
 //!
 //! ```text
-//!   target/postgres-source/15.18-0+deb12u1/
-//!     postgresql-15_15.18-0+deb12u1.dsc …    the package as the registry has it
-//!     tree/                                  unpacked
-//!     libraries/                             regress.so, refint.so, autoinc.so
+//!   target/postgres-source/17.12-0+deb13u1/
+//!     tree/         unpacked
+//!     libraries/    regress.so, refint.so, autoinc.so; psql, if the tree is that of another minor release
 //! ```
 
 use std::path::PathBuf;
@@ -25,8 +24,6 @@ pub struct PostgresSource {
 }
 
 impl PostgresSource {
-    /// The name of the source package.
-    pub const PACKAGE: &str = "postgresql-15";
     /// The libraries that the regression tests load with `CREATE FUNCTION`, and where their sources are in the tree.
     pub const LIBRARIES: [(&str, &str); 3] = [
         ("regress", "src/test/regress/regress.c"),
@@ -69,14 +66,11 @@ impl PostgresSource {
         self.libraries().is_dir()
     }
 
-    /// The description of the source package, which names its other files.
-    pub fn description(&self) -> PathBuf {
-        // File names do not contain the epoch of a Debian version.
-        let version = self
-            .version
-            .split_once(':')
-            .map_or(&*self.version, |(_, rest)| rest);
-        self.directory.join(format!("{}_{version}.dsc", Self::PACKAGE))
+    /// PostgreSQL's part of the version, such as `17.12`.
+    pub fn minor_release(&self) -> &str {
+        self.version
+            .split_once('-')
+            .map_or(&self.version, |(release, _)| release)
     }
 
     /// The unpacked source.

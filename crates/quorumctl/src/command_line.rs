@@ -1,14 +1,16 @@
 //! The command line: flags, commands, exit status.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
 use tls::TlsFiles;
 
 use crate::commands::{compute, failover, heal, node, pki, replica, volume, wal};
 use crate::invocation::Invocation;
+use crate::output::print_text;
 
 /// Show and manage pg_quorum volumes, storage nodes and computes.
 #[derive(Parser, Debug)]
@@ -69,6 +71,12 @@ enum Command {
     Failover(failover::FailoverCommand),
     /// Replace lost segments of volumes that have no server
     Heal(heal::HealCommand),
+    /// Print the script with which a shell completes these commands
+    #[command(after_help = "Example:\n  source <(quorumctl completions bash)")]
+    Completions { shell: Shell },
+    /// Write the manual pages into a directory
+    #[command(hide = true)]
+    ManPages { directory: PathBuf },
 }
 
 /// Runs `quorumctl` with the command line of the process.
@@ -116,6 +124,20 @@ fn run(cli: &Cli) -> Result<bool> {
             Command::Heal(command) => heal::run(&context, command).await,
             Command::Pki(command) => pki::run(&context, command),
             Command::Failover(command) => failover::run(&context, command).await,
+            Command::Completions { shell } => print_completions(*shell).map(|()| true),
+            Command::ManPages { directory } => write_man_pages(directory).map(|()| true),
         }
     })
+}
+
+fn print_completions(shell: Shell) -> Result<()> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "quorumctl", &mut script);
+    print_text(&String::from_utf8(script)?)
+}
+
+fn write_man_pages(directory: &Path) -> Result<()> {
+    std::fs::create_dir_all(directory)
+        .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
+        .with_context(|| format!("could not write to {}", directory.display()))
 }

@@ -1,11 +1,13 @@
 //! A figure: ours, the peer's, and the ratio.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use types::PgMajor;
 
 /// One line of the result. `peer` is the value that `name` is compared with. A ratio above 1 is in our favor where more
 /// is better, and a plain quotient elsewhere.
@@ -16,11 +18,16 @@ pub struct Figure<'a> {
     pub peer: Option<f64>,
     pub ratio: Option<f64>,
     pub unit: &'a str,
+    pub postgres: Option<PgMajor>,
 }
 
 /// The destination of the figures: standard output, and a file if one was named.
 pub struct Figures {
     file: Option<File>,
+    /// The version that is being measured.
+    pub postgres: Option<PgMajor>,
+    /// The ratio of each figure on the first version that was measured.
+    first_ratios: BTreeMap<String, (PgMajor, f64)>,
 }
 
 impl Figures {
@@ -34,17 +41,41 @@ impl Figures {
         };
         Ok(Figures {
             file: path.map(open).transpose()?,
+            postgres: None,
+            first_ratios: BTreeMap::new(),
         })
     }
 
-    /// Reports a figure with a peer. The ratio is ours divided by the peer's.
+    /// Reports a figure with a peer. The ratio is ours divided by the peer's. If another version has reported this
+    /// figure before, a further line compares the two ratios.
     pub fn compare(&mut self, name: &str, ours: f64, peer: f64, unit: &str) -> Result<()> {
+        self.write_with_peer(name, ours, peer, unit)?;
+        let Some(major) = self.postgres.filter(|_| peer != 0.0) else {
+            return Ok(());
+        };
+        let (first, ratio) = *self
+            .first_ratios
+            .entry(name.to_owned())
+            .or_insert((major, ours / peer));
+        if first != major {
+            self.write_with_peer(
+                &format!("{name}_relative_to_{first}"),
+                ours / peer,
+                ratio,
+                "ratio",
+            )?;
+        }
+        Ok(())
+    }
+
+    fn write_with_peer(&mut self, name: &str, ours: f64, peer: f64, unit: &str) -> Result<()> {
         self.write(&Figure {
             name,
             ours: rounded(ours),
             peer: Some(rounded(peer)),
             ratio: (peer != 0.0).then(|| rounded(ours / peer)),
             unit,
+            postgres: self.postgres,
         })
     }
 
@@ -56,6 +87,7 @@ impl Figures {
             peer: None,
             ratio: None,
             unit,
+            postgres: self.postgres,
         })
     }
 

@@ -25,7 +25,7 @@ struct Ingested {
 }
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let driver = build_driver("ingest_speed")?;
+    let driver = build_driver(bench, "ingest_speed")?;
     let mut rig = bench.plain()?;
     // This server only supplies the WAL, so it need not wait for its disk.
     let quiet = Settings::default()

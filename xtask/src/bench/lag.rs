@@ -14,7 +14,7 @@ use crate::report;
 const CLIENTS: u32 = 4;
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let driver = build_driver("replica_lag")?;
+    let driver = build_driver(bench, "replica_lag")?;
     let rigs = [bench.quorum()?, bench.plain()?];
     for rig in &rigs {
         psql(

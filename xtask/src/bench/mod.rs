@@ -36,6 +36,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use clap::Args;
 use deployment::Binaries;
+use types::PgMajor;
 
 use self::figure::Figures;
 use self::setup::Bench;
@@ -47,6 +48,9 @@ pub struct BenchOptions {
     /// rewrite, idle-volumes, scan, pointread, cached, cache-size, attach, restart, import, clone, heal, lag,
     /// replica-redo, replica-cost, attach-replica, failover.
     names: Vec<String>,
+    /// Use these major versions of PostgreSQL, such as 15,17,18, and compare each one's ratios with those of the first.
+    #[arg(long, value_name = "VERSIONS", value_delimiter = ',', default_values_t = [Binaries::locate().major])]
+    postgres: Vec<PgMajor>,
     /// Also append the figures to this file.
     #[arg(long)]
     json: Option<PathBuf>,
@@ -135,15 +139,19 @@ pub fn bench(options: &BenchOptions) -> Result<()> {
     {
         bail!("unknown benchmark {unknown}: expected one of {}", known());
     }
-    machine::install_packages()?;
-    machine::build_with_tests(&[])?;
-    machine::install_extension(&Binaries::locate())?;
-    let bench = Bench::prepare(options)?;
+    let prepare = |major: &PgMajor| Bench::prepare(options, &machine::prepare_postgres(*major)?);
+    let benches = options.postgres.iter().map(prepare).collect::<Result<Vec<_>>>()?;
     let mut figures = Figures::to(options.json.as_deref())?;
     for (name, run) in BENCHMARKS {
         if options.names.is_empty() || options.names.iter().any(|chosen| chosen == name) {
-            report::step(&format!("Benchmark {name}"));
-            run(&bench, &mut figures)?;
+            for bench in &benches {
+                report::step(&format!(
+                    "Benchmark {name} on PostgreSQL {}",
+                    bench.binaries.major
+                ));
+                figures.postgres = Some(bench.binaries.major);
+                run(bench, &mut figures)?;
+            }
         }
     }
     Ok(())

@@ -24,7 +24,7 @@ struct Echoed {
 }
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let driver = build_driver("page_echo")?;
+    let driver = build_driver(bench, "page_echo")?;
     let rig = bench.quorum()?;
     rig.restart_with(&[("shared_buffers", "16MB")])?;
     let echo_address = format!("{}:{}", Ipv4Addr::LOCALHOST, bench.options.port_base + 3);

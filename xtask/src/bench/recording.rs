@@ -30,7 +30,7 @@ impl Recording {
         prepare: impl FnOnce(&Server) -> Result<()>,
         load: impl FnOnce(&Server) -> Result<()>,
     ) -> Result<Recording> {
-        let driver = build_driver("redo_speed")?;
+        let driver = build_driver(bench, "redo_speed")?;
         let rig = bench.plain()?;
         prepare(&rig.server)?;
         rig.server.stop(ShutdownMode::Fast)?;

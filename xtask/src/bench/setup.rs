@@ -37,7 +37,7 @@ pub struct Rig {
 }
 
 impl<'a> Bench<'a> {
-    pub fn prepare(options: &'a BenchOptions) -> Result<Bench<'a>> {
+    pub fn prepare(options: &'a BenchOptions, built: &Binaries) -> Result<Bench<'a>> {
         let account = Account::for_servers()?;
         let root = options
             .dir
@@ -51,7 +51,7 @@ impl<'a> Bench<'a> {
                 root.display()
             );
         }
-        let binaries = Binaries::locate().copy_to(&root.join("bin"), &account)?;
+        let binaries = built.copy_to(&root.join("bin"), &account)?;
         Ok(Bench {
             options,
             account,
@@ -210,9 +210,9 @@ pub fn copy_tree(server: &Server, from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Builds a benchmark's driver, a program in the tests' crate, and returns its path.
-pub fn build_driver(name: &str) -> Result<PathBuf> {
-    build_with_tests(&[name])?;
-    Ok(Binaries::locate().ours.join(name))
+pub fn build_driver(bench: &Bench<'_>, name: &str) -> Result<PathBuf> {
+    build_with_tests(&bench.binaries, &[name])?;
+    Ok(Binaries::of(bench.binaries.major).ours.join(name))
 }
 
 impl Drop for Rig {

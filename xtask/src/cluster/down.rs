@@ -22,7 +22,7 @@ pub fn down(directory: &Path) -> Result<()> {
     };
     let directory = directory.canonicalize()?;
     let layout = DeploymentLayout::new(&directory);
-    let (binaries, account) = (Binaries::locate(), Account::for_servers()?);
+    let (binaries, account) = (Binaries::of(record.postgres), Account::for_servers()?);
     let mut servers: Vec<_> = (0..=MOST_REPLICAS)
         .map(|number| server(&layout, record, number, &binaries, &account))
         .collect();

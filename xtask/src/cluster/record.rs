@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+use types::PgMajor;
 
 /// The choices that are fixed for a deployment's life.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -17,6 +18,13 @@ pub struct Record {
     /// Whether all of them use mutual TLS. Deployments from before TLS was supported do not.
     #[serde(default)]
     pub tls: bool,
+    /// The servers' major version.
+    #[serde(default = "first_supported_major")]
+    pub postgres: PgMajor,
+}
+
+fn first_supported_major() -> PgMajor {
+    PgMajor::V15
 }
 
 impl Record {

@@ -10,6 +10,7 @@ use deployment::{
     Account, Binaries, Certificates, DeploymentLayout, NodeFlags, NodeProcess, Server, Settings, Signal,
     capture, kill, six_nodes, start_embedded, uri_of_all, workspace_root,
 };
+use types::PgMajor;
 
 use super::nodes::{NodeState, answering, missing, volume_of};
 use super::record::Record;
@@ -28,6 +29,10 @@ pub struct UpOptions {
     /// Keep everything in this directory.
     #[arg(long, default_value_os_t = default_directory())]
     dir: PathBuf,
+    /// Use this major version of PostgreSQL: 15, 17 or 18 [default: the distribution's, or that of the existing
+    /// deployment].
+    #[arg(long, value_name = "VERSION")]
+    postgres: Option<PgMajor>,
     /// Run six node processes instead of one with all six nodes.
     #[arg(long)]
     processes: bool,
@@ -56,8 +61,8 @@ pub fn up(options: &UpOptions) -> Result<()> {
     setup::install_packages()?;
     let account = Account::for_servers()?;
     let (directory, record) = open_directory(options, &account)?;
-    setup::build()?;
-    let built = Binaries::locate();
+    let built = setup::install_postgres(record.postgres)?;
+    setup::build(&built)?;
     setup::install_extension(&built)?;
     let layout = DeploymentLayout::new(&directory);
     let binaries = built.copy_to(&layout.bin(), &account)?;
@@ -112,7 +117,15 @@ fn open_directory(options: &UpOptions, account: &Account) -> Result<(PathBuf, Re
         port_base: options.port_base.unwrap_or(DEFAULT_PORT_BASE),
         processes: options.processes,
         tls: !options.no_tls,
+        postgres: options.postgres.unwrap_or_else(|| Binaries::locate().major),
     });
+    if options.postgres.is_some_and(|major| major != record.postgres) {
+        bail!(
+            "{} was created with --postgres {}: choose another directory with --dir",
+            directory.display(),
+            record.postgres
+        );
+    }
     if options
         .port_base
         .is_some_and(|port_base| port_base != record.port_base)
@@ -398,6 +411,7 @@ fn print_result(
         print_value("read_uri", &uri_of_all(all(), "prefer-standby"));
     }
     print_value("pgdata", &server.pgdata.display().to_string());
+    print_value("bindir", &server.binaries.postgres.display().to_string());
     print_value("nodes", &tools.addresses.join(","));
     print_value("volume", &volume.to_string());
     if let Some(certificates) = &tools.certificates {
@@ -463,6 +477,7 @@ mod tests {
             port_base: DEFAULT_PORT_BASE,
             processes: false,
             tls: true,
+            postgres: PgMajor::V17,
         };
         record.write(&directory).unwrap();
         refuse_other_content(&directory).unwrap();

@@ -16,7 +16,7 @@ pub fn install_extension(binaries: &Binaries) -> Result<()> {
     let library = binaries.pg_config("--pkglibdir")?.join("pg_quorum.so");
     let mut files = vec![(binaries.built_library(), library, "755")];
     let extension = binaries.pg_config("--sharedir")?.join("extension");
-    for source in sql_files(&workspace_root().join("sql"))? {
+    for source in sql_files()? {
         if let Some(name) = source.file_name() {
             let target = extension.join(name);
             files.push((source, target, "644"));
@@ -26,7 +26,10 @@ pub fn install_extension(binaries: &Binaries) -> Result<()> {
     if files.is_empty() {
         return Ok(());
     }
-    report::step("Installing the extension pg_quorum");
+    report::step(&format!(
+        "Installing the extension into PostgreSQL {}",
+        binaries.major
+    ));
     for (source, target, mode) in files {
         replace(&source, &target, mode)?;
     }
@@ -40,8 +43,10 @@ fn replace(source: &Path, target: &Path, mode: &str) -> Result<()> {
     run(as_root("mv")?.arg("-f").arg(&new).arg(target))
 }
 
-fn sql_files(directory: &Path) -> Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(directory).with_context(|| format!("read {}", directory.display()))?;
+/// Returns the extension's control file and scripts.
+pub fn sql_files() -> Result<Vec<PathBuf>> {
+    let directory = workspace_root().join("sql");
+    let entries = fs::read_dir(&directory).with_context(|| format!("read {}", directory.display()))?;
     let is_ours = |path: &PathBuf| {
         path.extension()
             .is_some_and(|end| end == "sql" || end == "control")

@@ -1,13 +1,55 @@
-//! Getting a machine ready: system packages, the build, the installed extension, the server's source package.
+//! Getting a machine ready: system packages, PostgreSQL in each version, the build, the installed extension, the server's
+//! source package.
 
 mod build;
 mod extension;
 mod extension_packages;
+mod kept_library;
 mod packages;
 mod postgres_source;
+mod repository;
+mod stock_output;
+mod unpacked;
+
+use anyhow::Result;
+use deployment::{Binaries, distribution_major};
+use types::PgMajor;
 
 pub use build::{build, build_with_tests, cargo};
-pub use extension::install_extension;
+pub use extension::{install_extension, sql_files};
 pub use extension_packages::install_extension_packages;
-pub use packages::install_packages;
+pub use packages::{install_packages, install_tools};
 pub use postgres_source::prepare_postgres_source;
+pub use repository::source_entries;
+
+/// Installs the system packages and a stock server of this version, as far as they are missing.
+///
+/// # Errors
+/// No permission to install, or the repositories cannot be reached.
+pub fn install_postgres(major: PgMajor) -> Result<Binaries> {
+    install_packages()?;
+    if major != distribution_major() {
+        unpacked::install(major)?;
+    }
+    Ok(Binaries::of(major))
+}
+
+/// Installs the server whose headers a plain `cargo test` or `cargo clippy` of the workspace needs.
+///
+/// # Errors
+/// As for [`install_postgres`].
+pub fn prepare_workspace() -> Result<()> {
+    install_postgres(build::DEFAULT_FEATURE).map(drop)
+}
+
+/// Prepares this version for tests and benchmarks: installs the server, builds the programs and the extension, and
+/// installs the extension.
+///
+/// # Errors
+/// The failure of any of these steps.
+pub fn prepare_postgres(major: PgMajor) -> Result<Binaries> {
+    let binaries = install_postgres(major)?;
+    build_with_tests(&binaries, &[])?;
+    install_extension(&binaries)?;
+    Ok(binaries)
+}

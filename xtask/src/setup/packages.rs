@@ -1,27 +1,18 @@
 //! The system packages, in one place.
 //!
-//! Server, client library and headers must have exactly the same version, and the regression tests need the source
-//! package of that version. Therefore the version is chosen here, not by `apt-get`.
+//! PostgreSQL is installed in the distribution's major version. Server, client library and headers must have exactly the
+//! same version, the newest that apt offers.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail};
-use deployment::{as_root, capture, run};
+use deployment::{as_root, capture, distribution_major, run};
 
-use super::postgres_source::versions_with_source;
 use crate::report;
 
-/// PostgreSQL's packages, all in the same version. `postgresql-15` includes the contrib modules.
-const POSTGRES_PACKAGES: [&str; 5] = [
-    "postgresql-15",
-    "postgresql-client-15",
-    "postgresql-server-dev-15",
-    "libpq5",
-    "libpq-dev",
-];
 /// The build's other packages. Bindings are generated from PostgreSQL's headers with libclang, and the server's source
 /// package, which has its regression tests, is unpacked with `dpkg-source`. Tests make network partitions with `ip`.
 const BUILD_PACKAGES: [&str; 6] = [
@@ -36,119 +27,150 @@ const BUILD_PACKAGES: [&str; 6] = [
 /// it.
 const CREATECLUSTER_DIRECTORY: &str = "/etc/postgresql-common/createcluster.d";
 
-/// Installs missing packages. If none is missing, does nothing and needs no privileges.
+/// Whether this process has checked the packages, which takes apt a second.
+static IS_CHECKED: AtomicBool = AtomicBool::new(false);
+
+/// Returns PostgreSQL's packages, the server first. It includes the contrib modules.
+fn postgres_packages() -> [String; 5] {
+    let major = distribution_major();
+    [
+        format!("postgresql-{major}"),
+        format!("postgresql-client-{major}"),
+        format!("postgresql-server-dev-{major}"),
+        "libpq5".to_owned(),
+        "libpq-dev".to_owned(),
+    ]
+}
+
+/// Installs missing packages, and the newest minor release of PostgreSQL. If there is nothing to do, it needs no
+/// privileges.
 ///
 /// # Errors
 /// Not a Debian system, no permission to install, or a failure of `apt-get`.
 pub fn install_packages() -> Result<()> {
-    if !Path::new("/usr/bin/dpkg-query").exists() {
-        bail!(
-            "this is not a Debian system; install PostgreSQL 15 with its server headers, clang, libclang and \
-             pkg-config, and set PGRX_PG_CONFIG_PATH to its pg_config"
-        );
-    }
-    let installed = installed_versions()?;
-    let build_is_complete = BUILD_PACKAGES.iter().all(|name| installed.contains_key(*name));
-    if build_is_complete && postgres_is_complete(&installed) {
+    if IS_CHECKED.load(Ordering::Relaxed) {
         return Ok(());
     }
-    report::step("Installing system packages (apt-get)");
+    if !Path::new("/usr/bin/dpkg-query").exists() {
+        bail!("this is not a Debian system: cargo xtask needs Debian 12 or 13, which may be a container");
+    }
+    install_tools(&BUILD_PACKAGES)?;
+    let wanted = wanted_version()?;
+    if wanted.is_none()
+        || postgres_packages()
+            .iter()
+            .any(|name| installed_version(name) != wanted)
+    {
+        install_server()?;
+    }
+    IS_CHECKED.store(true, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Installs those of the packages that are missing.
+///
+/// # Errors
+/// No permission to install, or a failure of `apt-get`.
+pub fn install_tools(packages: &[&str]) -> Result<()> {
+    let mut missing = packages.to_vec();
+    missing.retain(|name| installed_version(name).is_none());
+    if missing.is_empty() {
+        return Ok(());
+    }
+    report::step(&format!("Installing {} (apt-get)", missing.join(", ")));
     apt_get(&["update", "-q"])?;
-    let madison = capture(Command::new("apt-cache").args(["madison", POSTGRES_PACKAGES[0]]))?;
-    let has_server = installed.contains_key(POSTGRES_PACKAGES[0]);
-    // The server is useful even without its tests.
-    let with_source = match has_server {
-        true => Vec::new(),
-        false => versions_with_source().unwrap_or_else(|error| {
-            report::detail(&format!("no source packages: {error:#}"));
-            Vec::new()
-        }),
-    };
-    let version = choose_version(
-        installed.get(POSTGRES_PACKAGES[0]).map(String::as_str),
-        &listed_versions(&madison),
-        &with_source,
-    )?;
-    report::detail(&format!("PostgreSQL {version}"));
-    let guard = if has_server {
-        None
-    } else {
-        Some(NoMainCluster::set()?)
-    };
-    let mut arguments: Vec<String> = [
-        "install",
-        "-q",
-        "-y",
-        "--no-install-recommends",
-        "--allow-downgrades",
-    ]
-    .map(str::to_owned)
-    .to_vec();
-    arguments.extend(BUILD_PACKAGES.map(str::to_owned));
-    arguments.extend(POSTGRES_PACKAGES.map(|name| format!("{name}={version}")));
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let outcome = apt_get(&words);
+    apt_install(&missing)
+}
+
+fn install_server() -> Result<()> {
+    apt_get(&["update", "-q"])?;
+    let packages = postgres_packages();
+    let version = wanted_version()?.with_context(|| format!("apt-get offers no package {}", packages[0]))?;
+    report::step(&format!("Installing PostgreSQL {version} (apt-get)"));
+    let is_new = installed_version(&packages[0]).is_none();
+    let guard = is_new.then(NoMainCluster::set).transpose()?;
+    let outcome = apt_install(&packages.map(|name| format!("{name}={version}")));
     if let Some(guard) = guard {
         guard.remove()?;
     }
     outcome
 }
 
-/// Returns the names and versions of those of our packages that are installed.
-fn installed_versions() -> Result<BTreeMap<String, String>> {
-    let mut command = Command::new("dpkg-query");
-    command.args([
+/// Returns the newest version of the server in apt's lists. While somebody's cluster runs, it returns the installed one,
+/// because an upgrade would restart that cluster.
+fn wanted_version() -> Result<Option<String>> {
+    let [server, ..] = postgres_packages();
+    let newest = listed_versions(Command::new("apt-cache"), &server)?
+        .into_iter()
+        .next();
+    let (installed, newest) = match (installed_version(&server), newest) {
+        (Some(installed), Some(newest)) => (installed, newest),
+        (installed, newest) => return Ok(installed.or(newest)),
+    };
+    let mut is_older = Command::new("dpkg");
+    if !is_older
+        .args(["--compare-versions", &installed, "lt", &newest])
+        .status()?
+        .success()
+    {
+        return Ok(Some(installed));
+    }
+    if capture(&mut Command::new("pg_lsclusters"))?.contains(" online") {
+        report::detail(&format!(
+            "keeping PostgreSQL {installed}, because installing {newest} would restart a running cluster"
+        ));
+        return Ok(Some(installed));
+    }
+    Ok(Some(newest))
+}
+
+/// Returns the version of a package, if it is installed.
+pub fn installed_version(package: &str) -> Option<String> {
+    let mut query = Command::new("dpkg-query");
+    query.args([
         "--show",
         "--showformat",
-        "${Package} ${Version} ${db:Status-Status}\\n",
+        "${db:Status-Status} ${Version}\\n",
+        package,
     ]);
-    command.args(POSTGRES_PACKAGES).args(BUILD_PACKAGES);
-    // dpkg-query fails if it does not know one of the names, but still lists the others.
-    let output = command.output().context("start dpkg-query")?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let row = |line: &str| {
-        let mut words = line.split_whitespace();
-        let (name, version, status) = (words.next()?, words.next()?, words.next()?);
-        (status == "installed").then(|| (name.to_owned(), version.to_owned()))
-    };
-    Ok(text.lines().filter_map(row).collect())
+    // dpkg-query fails for a package that it has never seen.
+    let rows = capture(&mut query).ok()?;
+    rows.lines()
+        .find_map(|row| row.strip_prefix("installed "))
+        .map(str::to_owned)
 }
 
 /// Returns PostgreSQL's installed packages as `name=version`, the form in which `apt-get` keeps them at their version.
-pub fn installed_postgres() -> Result<Vec<String>> {
-    let installed = installed_versions()?;
-    let pin = |name: &str| Some(format!("{name}={}", installed.get(name)?));
-    Ok(POSTGRES_PACKAGES.into_iter().filter_map(pin).collect())
+pub fn installed_postgres() -> Vec<String> {
+    let pin = |name: String| Some(format!("{name}={}", installed_version(&name)?));
+    postgres_packages().into_iter().filter_map(pin).collect()
 }
 
-/// Whether all of PostgreSQL's packages are installed in the same version.
-fn postgres_is_complete(installed: &BTreeMap<String, String>) -> bool {
-    let versions: Vec<_> = POSTGRES_PACKAGES
-        .iter()
-        .map(|name| installed.get(*name))
-        .collect();
-    versions
-        .iter()
-        .all(|version| version.is_some() && *version == versions[0])
+/// Returns the versions of a binary package that this `apt-cache` knows, newest first.
+pub fn listed_versions(mut apt_cache: Command, package: &str) -> Result<Vec<String>> {
+    Ok(binary_versions(&capture(apt_cache.args(["madison", package]))?))
 }
 
-/// Returns the versions in the output of `apt-cache madison`, newest first.
-pub fn listed_versions(madison: &str) -> Vec<String> {
+fn binary_versions(madison: &str) -> Vec<String> {
     let version = |line: &str| line.split('|').nth(1).map(|version| version.trim().to_owned());
-    madison.lines().filter_map(version).collect()
+    madison
+        .lines()
+        .filter(|line| line.ends_with("Packages"))
+        .filter_map(version)
+        .collect()
 }
 
-/// Chooses the server's version. An installed server keeps its version if that is still offered, since others may use
-/// it. A new one gets the newest version that has a source package, or else the newest.
-fn choose_version(installed: Option<&str>, offered: &[String], with_source: &[String]) -> Result<String> {
-    if let Some(version) = installed.filter(|version| offered.iter().any(|offer| offer == version)) {
-        return Ok(version.to_owned());
-    }
-    let testable = offered.iter().find(|offer| with_source.contains(offer));
-    match testable.or(offered.first()) {
-        Some(newest) => Ok(newest.clone()),
-        None => bail!("apt-get offers no package postgresql-15 (Debian 12 has it)"),
-    }
+/// Installs packages, each given as `name` or `name=version`.
+pub fn apt_install(packages: &[impl AsRef<str>]) -> Result<()> {
+    let mut arguments = vec![
+        "install",
+        "-q",
+        "-y",
+        "--no-install-recommends",
+        "--allow-downgrades",
+    ];
+    arguments.extend(packages.iter().map(AsRef::as_ref));
+    apt_get(&arguments)
 }
 
 pub fn apt_get(arguments: &[&str]) -> Result<()> {
@@ -194,33 +216,10 @@ fn tempfile_with(text: &str) -> Result<tempfile::NamedTempFile> {
 mod tests {
     use super::*;
 
-    fn versions(list: &[&str]) -> Vec<String> {
-        list.iter().map(|version| (*version).to_owned()).collect()
-    }
-
     #[test]
-    fn an_installed_server_keeps_its_version() {
-        let offered = versions(&["15.20", "15.18"]);
-        for installed in ["15.20", "15.18"] {
-            let chosen = choose_version(Some(installed), &offered, &versions(&["15.20"]));
-            assert_eq!(chosen.unwrap(), installed);
-        }
-    }
-
-    #[test]
-    fn a_new_server_gets_the_newest_version_that_has_a_source_package() {
-        let offered = versions(&["15.21", "15.20", "15.18"]);
-        let chosen = |with_source: &[&str]| choose_version(None, &offered, &versions(with_source)).unwrap();
-        assert_eq!(chosen(&["15.18", "15.20"]), "15.20");
-        assert_eq!(chosen(&["15.3"]), "15.21");
-        assert_eq!(chosen(&[]), "15.21");
-        assert_eq!(choose_version(Some("15.3"), &offered, &[]).unwrap(), "15.21");
-        assert!(choose_version(None, &[], &[]).is_err());
-    }
-
-    #[test]
-    fn madison_lists_the_version_in_its_second_column() {
-        let text = " postgresql-15 | 15.20-0+deb12u1 | http://debian.invalid bookworm/main\n";
-        assert_eq!(listed_versions(text), ["15.20-0+deb12u1"]);
+    fn versions_that_exist_only_as_source_are_not_offered() {
+        let text = "postgresql-18 | 18.6-3 | http://debian.invalid sid/main amd64 Packages\n\
+                    postgresql-18 | 18.7-1 | http://debian.invalid sid/main Sources\n";
+        assert_eq!(binary_versions(text), ["18.6-3"]);
     }
 }

@@ -10,11 +10,12 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 use clap::Args;
 use deployment::Binaries;
+use types::PgMajor;
 
 use self::beside_others::BesideOthers;
 use self::suites::{Seeds, Suite};
 use self::tally::Tally;
-use crate::{report, setup};
+use crate::{package, report, setup};
 
 #[derive(Args)]
 pub struct TestOptions {
@@ -24,6 +25,9 @@ pub struct TestOptions {
     /// Run the system suites at full length: every round, every subset.
     #[arg(long)]
     full: bool,
+    /// Run the system suites on this major version of PostgreSQL: 15, 17 or 18.
+    #[arg(long, value_name = "VERSION", default_value_t = Binaries::locate().major)]
+    postgres: PgMajor,
     #[command(flatten)]
     seeds: Seeds,
     /// List the suites and exit.
@@ -36,7 +40,7 @@ pub struct TestOptions {
 /// # Errors
 /// An unknown suite, or a machine that cannot be set up. Failing tests are reported by the exit code, not as an error.
 pub fn test(options: &TestOptions) -> Result<ExitCode> {
-    let all = suites::all(options.seeds)?;
+    let all = suites::all(options.seeds, options.postgres)?;
     if options.list {
         for suite in &all {
             println!("{}", suite.name());
@@ -48,7 +52,7 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
     {
         bail!("cannot use --seeds or --seed without the suite sim");
     }
-    setup::install_packages()?;
+    setup::prepare_workspace()?;
     let has_others = chosen
         .iter()
         .any(|suite| suite.needs_servers() && !suite.runs_beside_others());
@@ -59,8 +63,7 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
     let mut tally = Tally::default();
     for suite in &chosen {
         if suite.needs_servers() && running.is_none() {
-            setup::build_with_tests(&[])?;
-            setup::install_extension(&Binaries::locate())?;
+            setup::prepare_postgres(options.postgres)?;
             running = Some(BesideOthers::start(beside.clone(), options.full));
         }
         report::step(&format!("Suite {}", suite.name()));
@@ -104,8 +107,19 @@ fn run(suite: &Suite, full: bool, print: &mut dyn FnMut(&str)) -> Result<Tally> 
 /// Prepares what this suite needs besides the packages and the build. If this fails, so does the suite, and the others
 /// still run.
 fn prepare(suite: &Suite) -> Result<()> {
+    let Suite::System { name, major } = suite else {
+        return Ok(());
+    };
     if suite.needs_postgres_source() {
-        setup::prepare_postgres_source(&Binaries::locate())?;
+        setup::prepare_postgres_source(&setup::install_postgres(*major)?)?;
+    }
+    if name == "packages" {
+        package::prepare_test()?;
+    }
+    if name == "versions" {
+        for major in PgMajor::ALL {
+            setup::prepare_postgres(major)?;
+        }
     }
     if suite.needs_extensions() {
         setup::install_extension_packages()?;

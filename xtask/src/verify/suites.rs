@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use deployment::workspace_root;
+use deployment::{Binaries, workspace_root};
+use types::PgMajor;
 
 use super::tally::{Tally, TestOutput};
 use crate::report;
@@ -44,7 +45,7 @@ pub enum Suite {
     /// The simulation of the protocol, with its figures. It is also part of `Unit`.
     Simulation(Seeds),
     /// A file or directory in tests/tests: real servers and nodes, one test at a time.
-    System { name: String },
+    System { name: String, major: PgMajor },
 }
 
 /// System suites of stock servers only: they need neither the nodes nor the extension.
@@ -66,7 +67,7 @@ const BESIDE_PORT_BASE: &str = "18000";
 const NEED_POSTGRES_SOURCE: [&str; 3] = ["recovery", "redo", "regress"];
 
 /// Returns all suites in the order in which they run, the quick ones first.
-pub fn all(seeds: Seeds) -> Result<Vec<Suite>> {
+pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
     let mut suites = vec![
         Suite::Check {
             name: "fmt",
@@ -104,7 +105,7 @@ pub fn all(seeds: Seeds) -> Result<Vec<Suite>> {
     };
     let mut names: Vec<String> = entries.filter_map(|entry| stem(entry.ok()?.path())).collect();
     names.sort();
-    suites.extend(names.into_iter().map(|name| Suite::System { name }));
+    suites.extend(names.into_iter().map(|name| Suite::System { name, major }));
     Ok(suites)
 }
 
@@ -115,7 +116,7 @@ impl Suite {
             Suite::Unit => "unit",
             Suite::Model => "model",
             Suite::Simulation(_) => "sim",
-            Suite::System { name } => name,
+            Suite::System { name, .. } => name,
         }
     }
 
@@ -131,7 +132,7 @@ impl Suite {
 
     /// Whether the suite needs the release build and the installed extension.
     pub fn needs_servers(&self) -> bool {
-        matches!(self, Suite::System { name } if !STOCK_ONLY.contains(&name.as_str()))
+        matches!(self, Suite::System { name, .. } if !STOCK_ONLY.contains(&name.as_str()))
     }
 
     /// Whether the suite needs the server's source package.
@@ -208,8 +209,9 @@ impl Suite {
                 }
                 count_tests(self.name(), &mut command, print)
             }
-            Suite::System { name } => {
+            Suite::System { name, major } => {
                 let mut command = system_test(name, &["--", "--test-threads=1", "--nocapture"]);
+                command.env(Binaries::MAJOR_VARIABLE, major.to_string());
                 if full {
                     command.env("PG_QUORUM_TEST_FULL", "1");
                 }

@@ -1,0 +1,27 @@
+//! Where `cargo xtask` puts the Debian packages, and the systems in which they are tested.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use types::PgMajor;
+
+use crate::{Binaries, CACHE_DIRECTORY, PostgresSource, debian_release, target_directory};
+
+/// Returns the directory with the packages of the node, the tool, and the extension for this version.
+pub fn package_directory(major: PgMajor) -> PathBuf {
+    target_directory().join(format!("packages/postgresql-{major}"))
+}
+
+/// Returns the path of a tar archive of a bare Debian in which apt can install this server.
+///
+/// # Errors
+/// If the server is not installed.
+pub fn bare_root_archive(binaries: &Binaries) -> Result<PathBuf> {
+    let server = PostgresSource::of_installed(binaries)?;
+    let name = format!(
+        "{}-for-{}.tar",
+        debian_release(binaries.major),
+        server.minor_release()
+    );
+    Ok(Path::new(CACHE_DIRECTORY).join(name))
+}

@@ -1,0 +1,130 @@
+//! `cargo xtask package`: Debian packages of the storage node, the tool and the extension.
+//!
+//! The files that are not built, such as units and maintainer scripts, are in `packaging/`.
+
+mod bare_root;
+mod draft;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use deployment::{Binaries, PostgresSource, capture, package_directory, workspace_root};
+use types::PgMajor;
+
+use self::draft::Draft;
+use crate::{report, setup};
+
+/// Where each shell looks for the completions of `quorumctl`.
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "usr/share/bash-completion/completions/quorumctl"),
+    ("fish", "usr/share/fish/vendor_completions.d/quorumctl.fish"),
+    ("zsh", "usr/share/zsh/vendor-completions/_quorumctl"),
+];
+
+#[derive(Args)]
+pub struct PackageOptions {
+    /// Package the extension for these major versions of PostgreSQL.
+    #[arg(long, value_name = "VERSIONS", value_delimiter = ',', default_values_t = PgMajor::ALL)]
+    postgres: Vec<PgMajor>,
+}
+
+/// Builds the packages and prints their paths.
+///
+/// # Errors
+/// The machine cannot be set up, or the build fails.
+pub fn package(options: &PackageOptions) -> Result<()> {
+    for major in &options.postgres {
+        setup::build(&setup::install_postgres(*major)?)?;
+    }
+    for package in assemble(&options.postgres)? {
+        println!("{}", package.display());
+    }
+    Ok(())
+}
+
+/// Prepares the suite `packages`: packages of the tests' build, and bare systems to install them into.
+///
+/// # Errors
+/// The machine cannot be set up, or the build fails.
+pub fn prepare_test() -> Result<()> {
+    setup::install_tools(&["help2man", "lintian", "mmdebstrap"])?;
+    for major in PgMajor::ALL {
+        setup::prepare_postgres(major)?;
+    }
+    assemble(&PgMajor::ALL)?;
+    bare_root::bootstrap(&[PgMajor::V15, PgMajor::V17])
+}
+
+/// Packages what has been built. Each version's directory gets all three packages that a machine needs.
+fn assemble(majors: &[PgMajor]) -> Result<Vec<PathBuf>> {
+    setup::install_tools(&["help2man"])?;
+    report::step("Assembling the packages");
+    let scratch = tempfile::tempdir()?;
+    let programs = Binaries::locate();
+    let (node, client) = (
+        node(&programs, scratch.path())?,
+        client(&programs, scratch.path())?,
+    );
+    let mut packages = Vec::new();
+    for major in majors {
+        let directory = package_directory(*major);
+        if directory.exists() {
+            fs::remove_dir_all(&directory).with_context(|| format!("remove {}", directory.display()))?;
+        }
+        fs::create_dir_all(&directory)?;
+        for package in [&node, &client, &extension(&Binaries::of(*major), scratch.path())?] {
+            let copy = directory.join(package.file_name().context("a package's name")?);
+            fs::copy(package, &copy)?;
+            packages.push(copy);
+        }
+    }
+    Ok(packages)
+}
+
+fn node(binaries: &Binaries, scratch: &Path) -> Result<PathBuf> {
+    let mut draft = Draft::new(scratch, "pg-quorum-node", "node")?;
+    draft.add_binary(&binaries.quorumd(), "usr/bin/quorumd", "755")?;
+    let mut help2man = Command::new("help2man");
+    help2man.args([
+        "--no-info",
+        "--locale=C.UTF-8",
+        "--name=storage node of pg_quorum",
+    ]);
+    draft.write(
+        "usr/share/man/man1/quorumd.1",
+        capture(help2man.arg(binaries.quorumd()))?,
+    )?;
+    draft.finish(&[])
+}
+
+fn client(binaries: &Binaries, scratch: &Path) -> Result<PathBuf> {
+    let mut draft = Draft::new(scratch, "pg-quorum-client", "client")?;
+    draft.add_binary(&binaries.quorumctl(), "usr/bin/quorumctl", "755")?;
+    let quorumctl = || Command::new(binaries.quorumctl());
+    capture(quorumctl().arg("man-pages").arg(draft.path("usr/share/man/man1")))?;
+    for (shell, path) in COMPLETIONS {
+        draft.write(path, capture(quorumctl().args(["completions", shell]))?)?;
+    }
+    for document in fs::read_dir(workspace_root().join("docs"))? {
+        draft.copy_into(&document?.path(), "usr/share/doc/pg-quorum-client")?;
+    }
+    draft.finish(&[])
+}
+
+fn extension(binaries: &Binaries, scratch: &Path) -> Result<PathBuf> {
+    let major = binaries.major;
+    let mut draft = Draft::new(scratch, &format!("postgresql-{major}-pg-quorum"), "extension")?;
+    let library = format!("usr/lib/postgresql/{major}/lib/pg_quorum.so");
+    draft.add_binary(&binaries.built_library(), &library, "644")?;
+    for file in setup::sql_files()? {
+        draft.copy_into(&file, &format!("usr/share/postgresql/{major}/extension"))?;
+    }
+    let server = PostgresSource::of_installed(binaries)?;
+    draft.finish(&[
+        ("major", &major.to_string()),
+        ("minor-release", server.minor_release()),
+    ])
+}

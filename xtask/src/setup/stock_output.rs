@@ -1,0 +1,67 @@
+//! The expected output for regression tests of another minor release: the output of the installed stock server.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use deployment::{Account, Binaries, PostgresSource, capture, pg_regress};
+
+use crate::report;
+
+/// If more scripts than this differ, something else than a minor release is the cause.
+const MOST_DIFFERING_SCRIPTS: usize = 12;
+
+/// Runs the core regression tests on a stock server, and replaces the expected output of the scripts that differ.
+pub fn record(binaries: &Binaries, source: &PostgresSource) -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let Err(failure) = capture(&mut stock_run(binaries, source, scratch.path())?) else {
+        return Ok(());
+    };
+    let differences = fs::read(scratch.path().join("regression.diffs")).unwrap_or_default();
+    let differences = String::from_utf8_lossy(&differences);
+    let results: Vec<&Path> = differences
+        .lines()
+        .filter_map(|line| line.strip_prefix("+++ ")?.split('\t').next())
+        .map(Path::new)
+        .collect();
+    ensure!(
+        (1..=MOST_DIFFERING_SCRIPTS).contains(&results.len()),
+        "{} scripts differ on a stock server: {failure:#}",
+        results.len()
+    );
+    for result in results {
+        let name = result.file_name().context("the name of a result")?;
+        report::detail(&format!("expecting the stock server's {}", name.display()));
+        fs::copy(result, source.regress().join("expected").join(name))?;
+    }
+    Ok(())
+}
+
+/// Copies the tests to where the servers' account can reach them. Returns the command that runs them there on a temporary
+/// server, which listens only on a private socket.
+fn stock_run(binaries: &Binaries, source: &PostgresSource, directory: &Path) -> Result<Command> {
+    let account = Account::for_servers()?;
+    account.own(directory)?;
+    capture(
+        Command::new("cp")
+            .arg("-r")
+            .args([source.regress(), source.libraries()])
+            .arg(directory),
+    )?;
+    let programs = directory.join("libraries");
+    for program in ["initdb", "pg_ctl", "postgres"] {
+        std::os::unix::fs::symlink(binaries.postgres(program), programs.join(program))?;
+    }
+    let mut command = account.command(pg_regress(binaries)?);
+    command
+        .current_dir(directory)
+        .args(["--temp-instance=instance", "--no-locale", "--encoding=UTF8"])
+        .args([
+            "--inputdir=regress",
+            "--schedule=regress/parallel_schedule",
+            "--dlpath=libraries",
+        ])
+        .arg(format!("--bindir={}", programs.display()));
+    Ok(command)
+}
