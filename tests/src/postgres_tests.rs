@@ -86,10 +86,7 @@ impl PostgresTests {
         }
         let output = command.output().expect("run the tests");
         let said = String::from_utf8_lossy(&output.stdout);
-        let scripts = said
-            .lines()
-            .filter(|line| line.contains("... ") && line.ends_with(" ms"))
-            .count();
+        let scripts = said.lines().filter(|line| line.ends_with(" ms")).count();
         let differences = || {
             let text = fs::read(output_directory.join("regression.diffs")).unwrap_or_default();
             String::from_utf8_lossy(&text).into_owned()

@@ -25,7 +25,7 @@ impl WalFiles {
     /// If `pg_control` cannot be read.
     pub fn since_stop(pgdata: &Path, pg_wal: &Path) -> WalFiles {
         let control = fs::read(pgdata.join("global/pg_control")).expect("read pg_control");
-        let control = ControlFile::parse(&control).expect("a pg_control of PostgreSQL 15");
+        let control = ControlFile::parse(&control).expect("a pg_control of a supported version");
         WalFiles {
             pg_wal: pg_wal.to_owned(),
             facts: control.facts(),

@@ -27,7 +27,10 @@ pub enum CallError {
     /// The node does not accept the token, or the token does not allow this request. A new token may arrive.
     #[error("does not allow the request: {0}")]
     NotAllowed(String),
-    /// An answer that makes no sense. The node has another version, or there is a defect.
+    /// The node or the volume does not fit this release.
+    #[error("cannot be used: {0}")]
+    Incompatible(String),
+    /// An answer that makes no sense.
     #[error("sent an invalid answer: {0}")]
     Malformed(String),
 }
@@ -40,7 +43,7 @@ impl CallError {
             | CallError::TimedOut(_)
             | CallError::Broken(_)
             | CallError::NotAllowed(_) => true,
-            CallError::NotANode(_) | CallError::Malformed(_) => false,
+            CallError::NotANode(_) | CallError::Incompatible(_) | CallError::Malformed(_) => false,
             CallError::Refused(refused) => match refused.reason {
                 Refusal::OwnerAlive | Refusal::NotStarted | Refusal::NoSpace | Refusal::OutOfRange => true,
                 Refusal::LowerEpoch
@@ -60,6 +63,7 @@ impl CallError {
             CallError::NotAllowed(_)
             | CallError::TimedOut(_)
             | CallError::Broken(_)
+            | CallError::Incompatible(_)
             | CallError::Malformed(_) => true,
             CallError::Unreachable(_) | CallError::NotANode(_) | CallError::Refused(_) => false,
         }
@@ -84,7 +88,12 @@ impl CallError {
 
 impl From<WireError> for CallError {
     fn from(error: WireError) -> CallError {
-        CallError::Malformed(error.to_string())
+        match error {
+            WireError::Major(_) | WireError::OldNode(_) | WireError::OldClient(_) => {
+                CallError::Incompatible(error.to_string())
+            }
+            _ => CallError::Malformed(error.to_string()),
+        }
     }
 }
 

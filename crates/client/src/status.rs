@@ -99,12 +99,11 @@ impl TryFrom<v1::StatusReply> for NodeStatus {
     type Error = WireError;
 
     fn try_from(wire: v1::StatusReply) -> Result<NodeStatus, WireError> {
-        // An earlier version's answer would look like that of an empty node.
         if wire.version < proto::VERSION {
-            return Err(WireError::OutOfRange {
-                what: "the node's protocol version",
-                value: wire.version,
-            });
+            return Err(WireError::OldNode(wire.version));
+        }
+        if wire.oldest_client_version > proto::VERSION {
+            return Err(WireError::OldClient(wire.oldest_client_version));
         }
         let segments = wire.segments.into_iter().map(SegmentStatus::try_from);
         Ok(NodeStatus {

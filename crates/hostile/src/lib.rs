@@ -14,7 +14,7 @@ mod redo;
 mod stored;
 mod wal;
 
-pub use record_case::{CaseBlock, CaseImage, RecordCase, StartPage};
+pub use record_case::{CaseBlock, CaseImage, RecordCase, StartPage, major_bits};
 pub use redo::{apply, check_case, decode, image};
 pub use stored::{control, segment_meta};
 pub use wal::{as_wal, split};
@@ -42,7 +42,7 @@ pub const FACTS: ClusterFacts = ClusterFacts {
     data_checksums: false,
     pg_control_version: 1300,
     catalog_version: 202_209_061,
-    pg_major: 15,
+    pg_major: types::PgMajor::V15,
 };
 
 /// Start of the records that are not part of a stream, above the LSN of any page of a young cluster.

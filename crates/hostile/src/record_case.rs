@@ -4,7 +4,7 @@
 //! reached. An input therefore holds the parts, and the record is assembled here.
 
 use bytes::Bytes;
-use types::{BLOCK_SIZE, ForkNumber, Lsn, RelFileNode};
+use types::{BLOCK_SIZE, ForkNumber, Lsn, PgMajor, RelFileNode};
 use wal::{Compression, Page, RECORD_HEADER_BYTES, RawRecord, Record, RedoContext, Rmgr, WalLayout};
 
 use crate::bytes_in::BytesIn;
@@ -35,7 +35,7 @@ pub enum StartPage {
 ///
 /// ```text
 ///  0 settings u8: bit 0 hint bits logged, bit 1 commit timestamps tracked, bits 2 and 3 start page,
-///    bit 4 the page keeps its LSN (otherwise it is older than the record)
+///    bit 4 the page keeps its LSN (otherwise it is older than the record), bits 5 to 7 major version
 ///  1 resource manager u8 | 2 info u8 | 3 blocks u8 | 4 xid u32 | 8 origin u16 | 10 length of main data u16
 /// 12 for each block: ids skipped before it u8 | flags u8: bits 0 and 1 fork, bit 2 image, bit 3 applied,
 ///    bits 4 and 5 compression, bit 6 initialized | relation u8 | block u32 | length of data u16
@@ -44,6 +44,7 @@ pub enum StartPage {
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordCase {
+    pub pg_major: PgMajor,
     pub ctx: RedoContext,
     pub start_page: StartPage,
     pub keeps_lsn: bool,
@@ -85,12 +86,23 @@ const COMPRESSIONS: [Option<Compression>; 4] = [
     Some(Compression::Zstd),
 ];
 
+/// Returns the major version that the three high bits of an input's settings select.
+pub(crate) fn major_of(settings: u8) -> PgMajor {
+    PgMajor::ALL[usize::from(settings >> 5) % PgMajor::ALL.len()]
+}
+
+/// Returns the bits of an input's settings that select this major version.
+pub fn major_bits(major: PgMajor) -> u8 {
+    (PgMajor::ALL.partition_point(|older| *older < major) as u8) << 5
+}
+
 impl RecordCase {
     /// Makes a case from any bytes.
     pub fn from_bytes(input: &[u8]) -> RecordCase {
         let mut input = BytesIn(input);
         let settings = input.u8();
         let mut case = RecordCase {
+            pg_major: major_of(settings),
             ctx: RedoContext {
                 hint_bits_logged: settings & 1 != 0,
                 track_commit_timestamp: settings & 2 != 0,
@@ -148,7 +160,8 @@ impl RecordCase {
         let settings = u8::from(self.ctx.hint_bits_logged)
             | u8::from(self.ctx.track_commit_timestamp) << 1
             | start_page << 2
-            | u8::from(self.keeps_lsn) << 4;
+            | u8::from(self.keeps_lsn) << 4
+            | major_bits(self.pg_major);
         let mut out = vec![settings, self.rmgr as u8, self.info, self.blocks.len() as u8];
         out.extend_from_slice(&self.xid.to_le_bytes());
         out.extend_from_slice(&self.origin.to_le_bytes());
@@ -200,6 +213,7 @@ impl RecordCase {
         });
         u16::try_from(record.main.len()).ok()?;
         Some(RecordCase {
+            pg_major: record.pg_major,
             ctx: *ctx,
             start_page: match page {
                 Some(_) => StartPage::Given,
@@ -400,6 +414,7 @@ mod tests {
             data: b"data".to_vec(),
         };
         RecordCase {
+            pg_major: PgMajor::V18,
             ctx: RedoContext {
                 hint_bits_logged: true,
                 track_commit_timestamp: false,
@@ -446,7 +461,7 @@ mod tests {
         let case = case();
         let raw = case.raw();
         raw.check_crc().unwrap();
-        let record = Record::decode(&raw).unwrap();
+        let record = Record::decode(&raw, case.pg_major).unwrap();
         let again = RecordCase::of_record(&record, &case.ctx, None).unwrap();
         let expected = RecordCase {
             start_page: StartPage::Zeros,

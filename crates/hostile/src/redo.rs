@@ -8,7 +8,7 @@ use wal::{
 };
 
 use crate::bytes_in::BytesIn;
-use crate::record_case::RecordCase;
+use crate::record_case::{RecordCase, major_of};
 use crate::{FACTS, RECORD_START};
 
 /// Maximum number of pages to rebuild for one record: a record of thousands of transactions names thousands.
@@ -24,7 +24,7 @@ pub fn apply(input: &[u8]) {
 /// Checks the properties that must hold for a case. Returns how many of the record's pages could be rebuilt.
 pub fn check_case(case: &RecordCase) -> usize {
     let raw = case.raw();
-    match Record::decode(&raw) {
+    match Record::decode(&raw, case.pg_major) {
         Ok(record) => check_record(&record, &raw, &case.ctx, &case.page()),
         Err(error) => {
             assert_names(&error, &[&raw.start]);
@@ -37,7 +37,7 @@ pub fn check_case(case: &RecordCase) -> usize {
 ///
 /// ```text
 /// settings u8: bit 0 hint bits logged, bit 1 commit timestamps tracked, bit 2 the record's length stays as given,
-///              bit 3 a checkpoint state is given too
+///              bit 3 a checkpoint state is given too, bits 5 to 7 major version
 /// [checkpoint state, as stored] | record
 /// ```
 pub fn decode(input: &[u8]) {
@@ -71,7 +71,7 @@ pub fn decode(input: &[u8]) {
     };
     // Neither call may panic; the results do not matter here.
     let _ = (raw.check_crc(), raw.back_link());
-    let record = match Record::decode(&raw) {
+    let record = match Record::decode(&raw, major_of(settings)) {
         Ok(record) => record,
         Err(error) => return assert_names(&error, &[&raw.start]),
     };
@@ -88,7 +88,7 @@ fn check_tracking(mut state: CheckpointState, record: &Record<'_>) {
     let made = state
         .epoch_start_record(&FACTS, record.end, record.start, 1_700_000_000)
         .expect("a record's end is a place where a record can end");
-    let made = Record::decode(&made).expect("the new checkpoint record can be decoded");
+    let made = Record::decode(&made, record.pg_major).expect("the new checkpoint record can be decoded");
     let ctx = state.redo_context(&FACTS);
     assert!(effects(&made, &ctx).is_ok_and(|effects| effects.pages.is_empty()));
     assert_eq!(state.track(&made), Ok(()));
@@ -112,6 +112,9 @@ fn check_pages_only(record: &Record<'_>, ctx: &RedoContext) {
 /// many pages the record fits.
 fn check_record(record: &Record<'_>, raw: &RawRecord, ctx: &RedoContext, page: &Page) -> usize {
     check_pages_only(record, ctx);
+    if let Err(error) = wal::conflict_horizon(record) {
+        assert_names(&error, &[&record.start]);
+    }
     let keys: Vec<PageKey> = match effects(record, ctx) {
         Ok(effects) => {
             let changes = effects.pages.len() + effects.meta.len();

@@ -1,25 +1,28 @@
 //! Fuzz targets for files that are read at startup: `pg_control`, a segment's metadata.
 
 use quorum::segment::{META_VERSION, decode_meta, encode_meta};
-use types::Lsn;
+use types::{Lsn, PgMajor};
 use wal::ControlFile;
 
-use crate::FACTS;
+/// For each major version: its control version, its catalog version, and the number of bytes before the checksum.
+const CONTROL_FORMATS: [(u32, u32, usize); PgMajor::ALL.len()] = [
+    (1300, 202_209_061, 288),
+    (1700, 202_406_281, 288),
+    (1800, 202_506_291, 292),
+];
 
-/// Number of bytes in `pg_control` before its checksum (`ControlFileData`, 15.18).
-const CONTROL_BYTES: usize = 288;
-
-/// Parses `pg_control` as given, and again with valid versions and a valid checksum.
+/// Parses `pg_control` as given, and again as that of each major version, with a valid checksum.
 pub fn control(input: &[u8]) {
     check_control(input);
-    let mut file = vec![0; CONTROL_BYTES];
-    let given = &input[..input.len().min(CONTROL_BYTES)];
-    file[..given.len()].copy_from_slice(given);
-    file[8..12].copy_from_slice(&FACTS.pg_control_version.to_le_bytes());
-    file[12..16].copy_from_slice(&FACTS.catalog_version.to_le_bytes());
-    let crc = crc32c::crc32c(&file);
-    file.extend_from_slice(&crc.to_le_bytes());
-    check_control(&file);
+    for (control_version, catalog_version, length) in CONTROL_FORMATS {
+        let mut file = input.to_vec();
+        file.resize(length, 0);
+        file[8..12].copy_from_slice(&control_version.to_le_bytes());
+        file[12..16].copy_from_slice(&catalog_version.to_le_bytes());
+        let crc = crc32c::crc32c(&file);
+        file.extend_from_slice(&crc.to_le_bytes());
+        check_control(&file);
+    }
 }
 
 fn check_control(file: &[u8]) {
@@ -46,9 +49,9 @@ pub fn segment_meta(input: &[u8]) {
     file.extend_from_slice(input);
     if let Ok(meta) = decode_meta(&file) {
         assert_eq!(
-            encode_meta(&meta),
-            file,
-            "encoding restores the file that was decoded"
+            encode_meta(&meta)[12..],
+            file[12..],
+            "encoding restores the file that was decoded, perhaps under an older format's number"
         );
     }
 }

@@ -5,7 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, TestRunner};
-use types::ForkNumber;
+use types::{ForkNumber, PgMajor};
 use wal::{Compression, RedoContext, Rmgr, identify};
 
 /// Number of cases for each kind. All of them together take a few seconds.
@@ -76,7 +76,7 @@ fn block() -> impl Strategy<Value = CaseBlock> {
         )
 }
 
-fn record(rmgr: Rmgr, info: u8) -> impl Strategy<Value = RecordCase> {
+fn record(pg_major: PgMajor, rmgr: Rmgr, info: u8) -> impl Strategy<Value = RecordCase> {
     let start_page = select(vec![
         StartPage::Zeros,
         StartPage::Noise,
@@ -103,6 +103,7 @@ fn record(rmgr: Rmgr, info: u8) -> impl Strategy<Value = RecordCase> {
             }
             let (hint_bits_logged, track_commit_timestamp, keeps_lsn, start_page) = settings;
             RecordCase {
+                pg_major,
                 ctx: RedoContext {
                     hint_bits_logged,
                     track_commit_timestamp,
@@ -122,23 +123,27 @@ fn record(rmgr: Rmgr, info: u8) -> impl Strategy<Value = RecordCase> {
 
 #[test]
 fn no_record_of_any_kind_makes_redo_panic() {
+    PgMajor::ALL.into_iter().for_each(check_all_kinds);
+}
+
+fn check_all_kinds(major: PgMajor) {
     for rmgr in Rmgr::ALL {
         for info in (0..=0xF0).step_by(0x10) {
-            if let Some(kind) = identify(rmgr, info) {
-                println!("{rmgr}/{kind}"); // the last one names the culprit
+            if let Some(kind) = identify(major, rmgr, info) {
+                println!("{major} {rmgr}/{kind}"); // the last one names the culprit
                 let config = Config {
                     cases: CASES,
                     failure_persistence: None,
                     ..Config::default()
                 };
-                let run = TestRunner::new(config).run(&record(rmgr, info), |case| {
+                let run = TestRunner::new(config).run(&record(major, rmgr, info), |case| {
                     check_case(&case);
                     // The case must also survive being stored, because that is how a finding is kept.
                     assert_eq!(RecordCase::from_bytes(&case.to_bytes()).raw(), case.raw());
                     Ok(())
                 });
                 if let Err(error) = run {
-                    panic!("{rmgr}/{kind}: {error}");
+                    panic!("{major} {rmgr}/{kind}: {error}");
                 }
             }
         }

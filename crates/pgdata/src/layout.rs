@@ -1,8 +1,10 @@
-//! The layout of a PGDATA directory of PostgreSQL 15.
+//! The layout of a PGDATA directory.
 
 use std::path::{Path, PathBuf};
 
 use types::{DatabaseKey, ForkNumber, Lsn, RelFileNode, RelFork, SlruKind};
+
+use crate::version::Version;
 
 /// `DEFAULTTABLESPACE_OID`: `base/`.
 pub const DEFAULT_TABLESPACE: u32 = 1663;
@@ -13,7 +15,7 @@ pub const BLOCKS_PER_FILE: u32 = 131_072;
 /// `SLRU_PAGES_PER_SEGMENT`.
 pub const SLRU_PAGES_PER_FILE: u32 = 32;
 
-/// Directories that a server expects to find (`initdb`'s list).
+/// Directories that a server of any version expects to find (`initdb`'s list).
 pub const DIRECTORIES: [&str; 22] = [
     "base",
     "global",
@@ -43,6 +45,7 @@ pub const DIRECTORIES: [&str; 22] = [
 #[derive(Clone, Debug)]
 pub struct Layout {
     root: PathBuf,
+    pub(crate) version: &'static Version,
     /// `PG_15_202209061`: the folder of this version inside a tablespace.
     version_directory: String,
     wal_segment_bytes: u64,
@@ -53,6 +56,7 @@ impl Layout {
     pub fn new(root: &Path, facts: &types::ClusterFacts) -> Layout {
         Layout {
             root: root.to_owned(),
+            version: Version::of(facts.pg_major),
             version_directory: format!("PG_{}_{}", facts.pg_major, facts.catalog_version),
             wal_segment_bytes: u64::from(facts.wal_segment_bytes),
             timeline: facts.timeline,
@@ -68,7 +72,7 @@ impl Layout {
             data_checksums: false,
             pg_control_version: 1300,
             catalog_version: 202_209_061,
-            pg_major: 15,
+            pg_major: types::PgMajor::V15,
         };
         Layout::new(root, &facts)
     }

@@ -23,6 +23,9 @@ mod layout;
 mod parallel;
 mod read;
 mod slots;
+mod v15;
+mod v17;
+mod version;
 mod write;
 
 pub use compute::{

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{Lsn, Owner, VolumeId};
+use crate::{Lsn, Owner, PgMajor, VolumeId};
 
 /// A complete copy of a cluster's contents at an LSN, from which a volume's log starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -30,8 +30,8 @@ pub struct ClusterFacts {
     pub pg_control_version: u32,
     /// `CATALOG_VERSION_NO` of the server.
     pub catalog_version: u32,
-    /// PostgreSQL's major version, 15.
-    pub pg_major: u32,
+    /// Determines how the cluster's WAL and files are read.
+    pub pg_major: PgMajor,
 }
 
 /// What a new compute directory needs to know about a volume.

@@ -5,9 +5,9 @@
 
 use types::{ClusterFacts, Lsn};
 
+use crate::format::{INFO_KIND_MASK, WAL_PAGE_BYTES, kind};
 use crate::framing::WalLayout;
 use crate::page_header::{self, PageStart};
-use crate::v15::{INFO_KIND_MASK, WAL_PAGE_BYTES, kind};
 use crate::{Rmgr, WalError};
 
 /// Lays records out on pages.

@@ -6,15 +6,15 @@
 use types::{ClusterFacts, Lsn};
 
 use crate::effects::RedoContext;
+use crate::format::checkpoint::{CHECKPOINT_BYTES, Checkpoint};
+use crate::format::kind::{clog, commit_ts, multixact, standby, transaction, xlog};
+use crate::format::settings::{PARAMETERS_BYTES, Parameters};
+use crate::format::{ID_MAIN_DATA_SHORT, RECORD_HEADER_BYTES};
 use crate::framing::WalLayout;
 use crate::raw_record::{NewRecord, RawRecord};
 use crate::reader::Reader;
 use crate::records::{Completion, MultiXactCreation, MultiXactTruncation, Outcome, Preparation, Xids};
 use crate::slru::{FIRST_NORMAL_XID, wraps_before, xid_precedes};
-use crate::v15::checkpoint::{CHECKPOINT_BYTES, Checkpoint};
-use crate::v15::kind::{clog, commit_ts, multixact, standby, transaction, xlog};
-use crate::v15::settings::{PARAMETERS_BYTES, Parameters};
-use crate::v15::{ID_MAIN_DATA_SHORT, RECORD_HEADER_BYTES};
 use crate::{Record, Rmgr, WalError};
 
 /// Format version of [`CheckpointState::to_bytes`].
@@ -149,7 +149,12 @@ impl CheckpointState {
             }
             xlog::NEXTOID => self.checkpoint.next_oid = reader.u32()?,
             xlog::FPW_CHANGE => self.checkpoint.full_page_writes = reader.bool()?,
-            xlog::PARAMETER_CHANGE => self.change_parameters(Parameters::parse(&mut reader)?),
+            xlog::PARAMETER_CHANGE => {
+                self.change_parameters(Parameters::parse(&mut reader)?);
+                if record.version().has_wal_level_in_checkpoint {
+                    self.checkpoint.wal_level = self.parameters.wal_level;
+                }
+            }
             _ => {}
         }
         Ok(())
@@ -237,7 +242,7 @@ impl CheckpointState {
     fn track_clog_truncation(&mut self, record: &Record<'_>) -> Result<(), WalError> {
         // xl_clog_truncate: pageno | oldestXact | oldestXactDb
         let mut reader = record.main_reader();
-        reader.skip(4)?;
+        reader.skip(record.version().slru_page_number_bytes)?;
         let oldest_xid = reader.u32()?;
         let database = reader.u32()?;
         if xid_precedes(self.checkpoint.oldest_xid, oldest_xid) {
@@ -251,7 +256,7 @@ impl CheckpointState {
     fn track_commit_ts_truncation(&mut self, record: &Record<'_>) -> Result<(), WalError> {
         // xl_commit_ts_truncate: pageno | oldestXid
         let mut reader = record.main_reader();
-        reader.skip(4)?;
+        reader.skip(record.version().slru_page_number_bytes)?;
         let oldest = reader.u32()?;
         let now = &mut self.checkpoint.oldest_commit_ts_xid;
         if *now != 0 && xid_precedes(*now, oldest) {
@@ -360,7 +365,7 @@ mod tests {
     }
 
     fn track(state: &mut CheckpointState, raw: &RawRecord) -> Result<(), WalError> {
-        state.track(&Record::decode(raw)?)
+        state.track(&Record::decode(raw, types::PgMajor::V15)?)
     }
 
     /// Returns the oldest and newest limits of commit timestamps after an online checkpoint with the limits `online`,

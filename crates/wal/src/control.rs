@@ -4,14 +4,15 @@
 
 use std::ops::Range;
 
-use types::{BLOCK_SIZE, ClusterFacts, Lsn, is_wal_segment_size};
+use types::{BLOCK_SIZE, ClusterFacts, Lsn, PgMajor, is_wal_segment_size};
 
 use crate::checkpoint::CheckpointState;
+use crate::format::checkpoint::{CHECKPOINT_BYTES, Checkpoint};
+use crate::format::control as at;
+use crate::format::settings::Parameters;
+use crate::format::{WAL_PAGE_BYTES, control::FILE_BYTES};
 use crate::reader::Reader;
-use crate::v15::checkpoint::{CHECKPOINT_BYTES, Checkpoint};
-use crate::v15::control as at;
-use crate::v15::settings::Parameters;
-use crate::v15::{WAL_PAGE_BYTES, control::FILE_BYTES};
+use crate::version::Version;
 
 /// `FirstNormalUnloggedLSN`.
 const FIRST_UNLOGGED_LSN: u64 = 1000;
@@ -21,11 +22,11 @@ const RELATION_SEGMENT_BLOCKS: u32 = 131_072;
 /// The reason why bytes are not a usable `pg_control`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControlFileError {
-    #[error("the control file has {found} bytes, expected at least {}", at::DATA_END)]
+    #[error("the control file is too short: it has {found} bytes")]
     TooShort { found: usize },
     #[error(
-        "the control file is of another PostgreSQL version: control version {control_version}, catalog version \
-         {catalog_version}; only PostgreSQL 15 (1300, 202209061) is supported"
+        "the control file is of an unsupported PostgreSQL version: control version {control_version}, catalog version \
+         {catalog_version}"
     )]
     OtherVersion {
         control_version: u32,
@@ -70,7 +71,9 @@ impl ClusterState {
 /// A cluster's control file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ControlFile {
-    data: [u8; at::DATA_END],
+    /// Ends with the checksum, which covers everything before it.
+    data: Vec<u8>,
+    pg_major: PgMajor,
     state: ClusterState,
 }
 
@@ -80,19 +83,13 @@ impl ControlFile {
     /// # Errors
     /// Another version or build of PostgreSQL, a checksum that differs, impossible values.
     pub fn parse(file: &[u8]) -> Result<ControlFile, ControlFileError> {
-        let data = *file
-            .first_chunk::<{ at::DATA_END }>()
+        let pg_major = find_version(file)?;
+        let crc_at = Version::of(pg_major).control_crc_offset;
+        let data = file
+            .get(..crc_at + size_of::<u32>())
             .ok_or(ControlFileError::TooShort { found: file.len() })?;
         let word = |at: usize| u32::from_le_bytes([data[at], data[at + 1], data[at + 2], data[at + 3]]);
-        // Check the version first, because other versions have a different layout, with the checksum elsewhere.
-        let (control_version, catalog_version) = (word(at::CONTROL_VERSION_AT), word(at::CATALOG_VERSION_AT));
-        if control_version != at::CONTROL_VERSION || catalog_version != at::CATALOG_VERSION {
-            return Err(ControlFileError::OtherVersion {
-                control_version,
-                catalog_version,
-            });
-        }
-        let (found, expected) = (word(at::CRC), crc32c::crc32c(&data[..at::CRC]));
+        let (found, expected) = (word(crc_at), crc32c::crc32c(&data[..crc_at]));
         if found != expected {
             return Err(ControlFileError::BadChecksum { found, expected });
         }
@@ -125,7 +122,11 @@ impl ControlFile {
             .ok_or(ControlFileError::Invalid {
                 problem: "an unknown cluster state",
             })?;
-        Ok(ControlFile { data, state })
+        Ok(ControlFile {
+            data: data.to_vec(),
+            pg_major,
+            state,
+        })
     }
 
     pub fn facts(&self) -> ClusterFacts {
@@ -136,7 +137,7 @@ impl ControlFile {
             data_checksums: self.word(at::CHECKSUM_VERSION) != 0,
             pg_control_version: self.word(at::CONTROL_VERSION_AT),
             catalog_version: self.word(at::CATALOG_VERSION_AT),
-            pg_major: at::MAJOR_VERSION,
+            pg_major: self.pg_major,
         }
     }
 
@@ -151,7 +152,7 @@ impl ControlFile {
 
     /// Returns the checksum at the end of the file, which changes with the contents.
     pub fn checksum(&self) -> u32 {
-        self.word(at::CRC)
+        self.word(self.crc_offset())
     }
 
     /// Returns the contents of the last checkpoint record.
@@ -256,15 +257,19 @@ impl ControlFile {
         self.set_crc();
     }
 
+    fn crc_offset(&self) -> usize {
+        Version::of(self.pg_major).control_crc_offset
+    }
+
     fn set_crc(&mut self) {
-        let crc = crc32c::crc32c(&self.data[..at::CRC]);
-        self.set(at::CRC, &crc.to_le_bytes());
+        let crc = crc32c::crc32c(&self.data[..self.crc_offset()]);
+        self.set(self.crc_offset(), &crc.to_le_bytes());
     }
 
     /// Returns the whole file, 8192 bytes.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut file = vec![0; FILE_BYTES];
-        file[..at::DATA_END].copy_from_slice(&self.data);
+        file[..self.data.len()].copy_from_slice(&self.data);
         file
     }
 
@@ -285,4 +290,23 @@ impl ControlFile {
     fn int(&self, at: usize) -> i32 {
         i32::from_le_bytes(self.array(at))
     }
+}
+
+/// Returns the major version that wrote a control file. The two numbers are at the same offsets in every version.
+fn find_version(file: &[u8]) -> Result<PgMajor, ControlFileError> {
+    let word = |at: usize| {
+        let bytes = file.get(at..).and_then(<[u8]>::first_chunk);
+        bytes
+            .map(|bytes| u32::from_le_bytes(*bytes))
+            .ok_or(ControlFileError::TooShort { found: file.len() })
+    };
+    let (control_version, catalog_version) = (word(at::CONTROL_VERSION_AT)?, word(at::CATALOG_VERSION_AT)?);
+    let found = PgMajor::ALL.into_iter().find(|major| {
+        let version = Version::of(*major);
+        (version.control_version, version.catalog_version) == (control_version, catalog_version)
+    });
+    found.ok_or(ControlFileError::OtherVersion {
+        control_version,
+        catalog_version,
+    })
 }

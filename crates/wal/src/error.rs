@@ -5,7 +5,7 @@ use types::{Lsn, PageKey};
 use crate::Rmgr;
 use crate::redo::RedoFault;
 
-/// WAL that PostgreSQL 15 cannot have written, or that this crate does not support.
+/// WAL that PostgreSQL cannot have written, or that this crate does not support.
 ///
 /// None of these errors goes away by retrying with the same bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -37,10 +37,10 @@ pub enum WalError {
     /// No record can start or end at this position.
     #[error("{lsn} is not a position where a WAL record can {what}")]
     BadPosition { lsn: Lsn, what: &'static str },
-    /// A resource manager that is not one of PostgreSQL 15's own.
+    /// A resource manager that is not one of PostgreSQL's own.
     #[error("WAL record at {lsn}: resource manager {id} is not one of PostgreSQL's own")]
     UnknownResourceManager { lsn: Lsn, id: u8 },
-    /// A kind of record that the resource manager does not have in PostgreSQL 15.
+    /// A kind of record that the resource manager does not have in the cluster's major version.
     #[error("WAL record at {lsn}: {rmgr} has no records of kind {info:02X}")]
     UnknownRecord { lsn: Lsn, rmgr: Rmgr, info: u8 },
 }

@@ -10,7 +10,7 @@
 
 use types::{ClusterFacts, Lsn};
 
-use crate::v15::{
+use crate::format::{
     INFO_KIND_MASK, LONG_PAGE_HEADER_BYTES, RECORD_HEADER_BYTES, SHORT_PAGE_HEADER_BYTES, WAL_PAGE_BYTES,
     kind,
 };

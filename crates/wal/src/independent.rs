@@ -1,6 +1,6 @@
 //! Records whose pages can be replayed independently of each other.
 
-use crate::v15::kind::{btree, hash, heap, heap2};
+use crate::format::kind::{btree, hash, heap, heap2};
 use crate::{Record, Rmgr};
 
 /// Whether a standby may replay a record on only some of its pages. This requires that no reader relies on the order in
@@ -37,8 +37,8 @@ pub fn has_independent_pages(record: &Record<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::kind::{gin, gist};
     use crate::redo::test_records::record;
-    use crate::v15::kind::{gin, gist};
 
     fn is_independent(rmgr: Rmgr, info: u8) -> bool {
         has_independent_pages(&record(rmgr, info, &[], &[]))
@@ -47,8 +47,8 @@ mod tests {
     #[test]
     fn records_whose_redo_couples_locks_or_needs_a_cleanup_lock_are_replayed_as_a_whole() {
         for (rmgr, kind) in [
-            (Rmgr::Heap2, heap2::PRUNE),
-            (Rmgr::Heap2, heap2::VACUUM),
+            (Rmgr::Heap2, crate::v15::heap2::PRUNE),
+            (Rmgr::Heap2, crate::v15::heap2::VACUUM),
             (Rmgr::Btree, btree::SPLIT_L),
             (Rmgr::Btree, btree::UNLINK_PAGE),
             (Rmgr::Btree, btree::NEWROOT),

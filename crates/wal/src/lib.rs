@@ -3,6 +3,9 @@
 //! The crate converts bytes to records ([`WalSplitter`], [`split_run`]) and back ([`WalBuilder`]), and decodes records
 //! ([`Record`]). It determines what a record changes ([`effects()`]) and how a page looks afterwards ([`apply`]). It
 //! does no I/O, contains no protocol and no unsafe code, and uses only checked reads on WAL.
+//!
+//! The major version is a value, which a cluster's facts and a decoded record carry. Its differences are in `v15`, `v17`
+//! and `v18`.
 
 mod builder;
 mod checkpoint;
@@ -10,6 +13,7 @@ mod conflict;
 mod control;
 mod effects;
 mod error;
+mod format;
 mod framing;
 mod image;
 mod independent;
@@ -28,13 +32,17 @@ mod splitter;
 #[cfg(test)]
 mod stream_tests;
 mod v15;
+mod v17;
+mod v18;
+mod version;
 
 pub use builder::WalBuilder;
 pub use checkpoint::CheckpointState;
-pub use conflict::conflict_horizon;
+pub use conflict::{conflict_horizon, is_catalog_conflict};
 pub use control::{ClusterState, ControlFile, ControlFileError};
 pub use effects::{Effects, MetaChange, PageEffect, RedoContext, effects};
 pub use error::{RedoError, WalError};
+pub use format::{Checkpoint, Parameters, RECORD_HEADER_BYTES, RewriteMapping, SlotState};
 pub use framing::WalLayout;
 pub use image::restore_image;
 pub use independent::has_independent_pages;
@@ -47,4 +55,4 @@ pub use refused::{RecordCheck, RefusedRecord};
 pub use rmgr::Rmgr;
 pub use slru::{SlruRange, SlruTruncation};
 pub use splitter::{RecordRun, WalSplitter};
-pub use v15::{Checkpoint, Parameters, RECORD_HEADER_BYTES, RewriteMapping, SlotState, identify};
+pub use version::identify;

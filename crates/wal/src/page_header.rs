@@ -8,12 +8,12 @@
 use types::{ClusterFacts, Lsn};
 
 use crate::WalError;
+use crate::format::{
+    PAGE_ALL_FLAGS, PAGE_FIRST_IS_CONTINUATION, PAGE_FIRST_IS_OVERWRITE, PAGE_LONG_HEADER, WAL_PAGE_BYTES,
+};
 use crate::framing::WalLayout;
 use crate::reader::Reader;
-use crate::v15::{
-    PAGE_ALL_FLAGS, PAGE_FIRST_IS_CONTINUATION, PAGE_FIRST_IS_OVERWRITE, PAGE_LONG_HEADER, PAGE_MAGIC,
-    WAL_PAGE_BYTES,
-};
+use crate::version::Version;
 
 /// The first thing on a page after its header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,8 +31,8 @@ pub(crate) enum PageStart {
 pub(crate) fn parse(facts: &ClusterFacts, page: Lsn, header: &[u8]) -> Result<PageStart, WalError> {
     let bad = |problem| WalError::BadPage { page, problem };
     let mut reader = Reader::new(header, page, 0);
-    if reader.u16()? != PAGE_MAGIC {
-        return Err(bad("its magic number is not that of PostgreSQL 15"));
+    if reader.u16()? != Version::of(facts.pg_major).page_magic {
+        return Err(bad("its magic number is not that of the cluster's major version"));
     }
     let info = reader.u16()?;
     if info & !PAGE_ALL_FLAGS != 0 {
@@ -101,7 +101,7 @@ pub(crate) fn append(facts: &ClusterFacts, page: Lsn, start: PageStart, wal: &mu
             remaining = remaining_bytes;
         }
     }
-    wal.extend_from_slice(&PAGE_MAGIC.to_le_bytes());
+    wal.extend_from_slice(&Version::of(facts.pg_major).page_magic.to_le_bytes());
     wal.extend_from_slice(&info.to_le_bytes());
     wal.extend_from_slice(&facts.timeline.to_le_bytes());
     wal.extend_from_slice(&page.0.to_le_bytes());

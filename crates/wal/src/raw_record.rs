@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use types::Lsn;
 
+use crate::format::{RECORD_CRC_OFFSET, RECORD_HEADER_BYTES};
 use crate::framing::WalLayout;
-use crate::v15::{RECORD_CRC_OFFSET, RECORD_HEADER_BYTES};
 use crate::{Rmgr, WalError};
 
 /// One WAL record, not decoded.

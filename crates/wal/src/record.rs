@@ -6,15 +6,16 @@
 //! of the raw record.
 
 use smallvec::SmallVec;
-use types::{BLOCK_SIZE, ForkNumber, Lsn, PageKey, RelFork};
+use types::{BLOCK_SIZE, ForkNumber, Lsn, PageKey, PgMajor, RelFork};
 
-use crate::raw_record::RawRecord;
-use crate::reader::Reader;
-use crate::v15::{
+use crate::format::{
     BLOCK_FORK_MASK, BLOCK_HAS_DATA, BLOCK_HAS_IMAGE, BLOCK_SAME_REL, BLOCK_WILL_INIT, ID_MAIN_DATA_LONG,
     ID_MAIN_DATA_SHORT, ID_ORIGIN, ID_TOPLEVEL_XID, IMAGE_APPLY, IMAGE_HAS_HOLE, IMAGE_LZ4, IMAGE_PGLZ,
-    IMAGE_ZSTD, INFO_KIND_MASK, MAX_BLOCK_ID, RECORD_HEADER_BYTES, identify, is_known,
+    IMAGE_ZSTD, INFO_KIND_MASK, MAX_BLOCK_ID, RECORD_HEADER_BYTES,
 };
+use crate::raw_record::RawRecord;
+use crate::reader::Reader;
+use crate::version::{Version, identify};
 use crate::{Rmgr, WalError};
 
 /// `InvalidBlockNumber`.
@@ -23,6 +24,8 @@ const INVALID_BLOCK: u32 = u32::MAX;
 /// A decoded WAL record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record<'a> {
+    /// The version of the server that wrote it.
+    pub pg_major: PgMajor,
     /// Position of the first byte (PostgreSQL's `ReadRecPtr`).
     pub start: Lsn,
     /// Exclusive end (`EndRecPtr`): the LSN that redo writes into a page.
@@ -108,23 +111,24 @@ impl<'a> Record<'a> {
     ///
     /// # Errors
     /// Bytes that contradict the format, or an unknown resource manager or kind of record.
-    pub fn decode(raw: &'a RawRecord) -> Result<Record<'a>, WalError> {
-        Record::parse(raw.start, raw.end, &raw.bytes)
+    pub fn decode(raw: &'a RawRecord, pg_major: PgMajor) -> Result<Record<'a>, WalError> {
+        Record::parse(raw.start, raw.end, &raw.bytes, pg_major)
     }
 
     /// Like [`Record::decode`], but for the bytes of a [`RawRecord`] from `start` to `end`.
     ///
     /// # Errors
     /// As for [`Record::decode`].
-    pub fn parse(start: Lsn, end: Lsn, bytes: &'a [u8]) -> Result<Record<'a>, WalError> {
-        let mut record = Record::empty();
+    pub fn parse(start: Lsn, end: Lsn, bytes: &'a [u8], pg_major: PgMajor) -> Result<Record<'a>, WalError> {
+        let mut record = Record::empty(pg_major);
         record.read(start, end, bytes)?;
         Ok(record)
     }
 
     /// Returns an empty record for [`Record::read`].
-    pub fn empty() -> Record<'a> {
+    pub fn empty(pg_major: PgMajor) -> Record<'a> {
         Record {
+            pg_major,
             start: Lsn::INVALID,
             end: Lsn::INVALID,
             prev: Lsn::INVALID,
@@ -164,7 +168,7 @@ impl<'a> Record<'a> {
             lsn: start,
             id: rmgr_id,
         })?;
-        if !is_known(rmgr, info) {
+        if identify(self.pg_major, rmgr, info).is_none() {
             return Err(WalError::UnknownRecord {
                 lsn: start,
                 rmgr,
@@ -203,7 +207,7 @@ impl<'a> Record<'a> {
 
     /// Returns the kind's name as `pg_waldump` prints it.
     pub fn kind_name(&self) -> &'static str {
-        identify(self.rmgr, self.info).unwrap_or("UNKNOWN")
+        identify(self.pg_major, self.rmgr, self.info).unwrap_or("UNKNOWN")
     }
 
     /// Returns the block reference with this id.
@@ -216,6 +220,22 @@ impl<'a> Record<'a> {
         self.blocks
             .iter()
             .find(|reference| reference.block == block && reference.rel == rel)
+    }
+
+    pub(crate) fn version(&self) -> &'static Version {
+        Version::of(self.pg_major)
+    }
+
+    /// Returns the number of the SLRU page with which the main data begins.
+    pub(crate) fn slru_page(&self) -> Result<u32, WalError> {
+        let mut reader = self.main_reader();
+        let page = reader.u32()?;
+        // The counters that select these pages have 32 bits in every version.
+        let high_bytes = reader.bytes(self.version().slru_page_number_bytes - size_of::<u32>())?;
+        if high_bytes.iter().any(|byte| *byte != 0) {
+            return Err(reader.bad("a page of transaction state that cannot exist"));
+        }
+        Ok(page)
     }
 
     /// Returns a reader at the beginning of the main data.

@@ -3,26 +3,34 @@
 //!
 //! Nodes index the log in order, so all six would get stuck at such a record.
 
-use types::{ForkNumber, Lsn, PageKey};
+use types::{ForkNumber, Lsn, PageKey, PgMajor};
 
+use crate::format::RECORD_HEADER_BYTES;
 use crate::redo::visibility_map::map_page_of;
-use crate::v15::RECORD_HEADER_BYTES;
 use crate::{CheckpointState, Effects, PageEffect, RawRecord, Record, RedoContext, Rmgr, WalError};
 
 /// Decodes records as indexing does. Between records, it keeps only the allocated memory.
-#[derive(Default, Debug)]
+#[derive(Debug)]
 pub struct RecordCheck {
+    pg_major: PgMajor,
     effects: Effects,
 }
 
 impl RecordCheck {
+    pub fn new(pg_major: PgMajor) -> RecordCheck {
+        RecordCheck {
+            pg_major,
+            effects: Effects::default(),
+        }
+    }
+
     /// Checks whether a node of this version can index the record. Redo of its pages is not checked, because a page
     /// that the record does not fit is refused by itself. The record's checksum is not checked either.
     ///
     /// # Errors
     /// The error that indexing would return.
     pub fn check(&mut self, record: &RawRecord) -> Result<(), WalError> {
-        self.check_effects(&Record::decode(record)?)
+        self.check_effects(&Record::decode(record, self.pg_major)?)
     }
 
     /// Checks a decoded record. The result depends neither on the context nor on the state before the record.
@@ -50,7 +58,8 @@ pub struct RefusedRecord {
 impl RefusedRecord {
     /// Extracts the information from a record's bytes, which are as in [`RawRecord`].
     pub fn read(start: Lsn, bytes: &[u8]) -> RefusedRecord {
-        let mut record = Record::empty();
+        // Block references are the same in all versions.
+        let mut record = Record::empty(PgMajor::ALL[0]);
         let names_all_pages = record.read_blocks(start, bytes).is_ok();
         let is_of_heap = bytes
             .get(RMGR_OFFSET)
@@ -140,7 +149,7 @@ mod tests {
 
     #[test]
     fn records_that_would_stop_the_index_are_refused() {
-        let mut check = RecordCheck::default();
+        let mut check = RecordCheck::new(PgMajor::V15);
         let mut problem = |rmgr, info, blocks: &[u32]| {
             let checked = check.check(&record(rmgr, info, blocks));
             checked.map_err(|error| error.to_string())
@@ -193,7 +202,7 @@ mod tests {
     proptest! {
         #[test]
         fn what_passes_the_check_is_indexed_whatever_came_before(record in any_record()) {
-            let passes = RecordCheck::default().check_effects(&record).is_ok();
+            let passes = RecordCheck::new(PgMajor::V15).check_effects(&record).is_ok();
             for track_commit_timestamp in [false, true] {
                 let mut state = CheckpointState {
                     parameters: Parameters { track_commit_timestamp, ..Parameters::default() },

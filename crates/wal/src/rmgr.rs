@@ -1,4 +1,4 @@
-//! PostgreSQL 15's resource managers.
+//! PostgreSQL's resource managers, which are the same in all supported versions.
 
 use std::fmt;
 

@@ -9,10 +9,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use types::{ClusterFacts, Lsn};
 
 use crate::WalError;
+use crate::format::{RECORD_HEADER_BYTES, WAL_PAGE_BYTES};
 use crate::framing::{WalLayout, is_segment_switch};
 use crate::page_header::{self, PageStart};
 use crate::raw_record::{InRun, RawRecord, record_crc};
-use crate::v15::{RECORD_HEADER_BYTES, WAL_PAGE_BYTES};
 
 /// Maximum length of a record. PostgreSQL 15 cannot read back a longer one (`MaxAllocSize`).
 const MAX_RECORD_BYTES: u32 = 0x3FFF_FFFF;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use types::{ClusterFacts, Lsn};
 
+use crate::format::kind::xlog;
 use crate::raw_record::NewRecord;
-use crate::v15::kind::xlog;
 use crate::{InRun, RawRecord, Rmgr, WalBuilder, WalError, WalLayout, WalSplitter, split_run};
 
 const SEGMENT: u64 = 1 << 20;
@@ -16,7 +16,7 @@ const FACTS: ClusterFacts = ClusterFacts {
     data_checksums: false,
     pg_control_version: 1300,
     catalog_version: 202_209_061,
-    pg_major: 15,
+    pg_major: types::PgMajor::V15,
 };
 
 fn layout() -> WalLayout {

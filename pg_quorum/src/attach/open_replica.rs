@@ -18,7 +18,7 @@ use super::control_file::write_control_file;
 use super::open_volume::{build_directory, check_limits};
 use super::report::Reporter;
 use super::stages::Stages;
-use super::take::{client_config, load_identity};
+use super::take::{client_config, load_identity, other_major};
 use super::wal::rebuild;
 
 /// How long to wait before asking the nodes again.
@@ -52,6 +52,9 @@ pub async fn open_replica(
 }
 
 fn check_cluster(attachment: &Attachment, local_control: &ControlFile) -> Result<()> {
+    if attachment.facts.pg_major != local_control.facts().pg_major {
+        return Err(other_major(attachment.volume, attachment.facts.pg_major));
+    }
     let (found, expected) = (
         attachment.facts.system_identifier,
         local_control.facts().system_identifier,
@@ -102,6 +105,7 @@ async fn build(
     let end = attachment.vdl;
     rebuild(&layout, attachment, redo, end, transport).await?;
     stages.end("WAL");
+    image.built.leave_to_replay(redo)?;
     control.set_standby(redo..end);
     pgdata::make_readable(&layout, &control)?;
     write_control_file(&layout, &control)?;

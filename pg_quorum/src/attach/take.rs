@@ -7,11 +7,11 @@ use client::{
 use pgdata::{ComputeIdentity, DirectoryContents, Failure, Result};
 use tls::{Tls, TlsError};
 use token::TokenFile;
-use types::{Base, Lsn, Owner, VolumeId};
+use types::{Base, Lsn, Owner, PgMajor, VolumeId};
 
 use super::report::Reporter;
 use super::{AttachSettings, Occasion};
-use crate::pg::server;
+use crate::pg::{MAJOR, server};
 
 /// The directory's identity, and the volume that it holds now.
 pub struct HeldVolume {
@@ -211,6 +211,11 @@ fn other_content(cluster: &LocalCluster, volume: VolumeId, vdl: Lsn) -> Failure 
         )
 }
 
+pub fn other_major(volume: VolumeId, found: PgMajor) -> Failure {
+    Failure::new(format!("volume {volume} holds a cluster of PostgreSQL {found}, but this server is PostgreSQL {MAJOR}"))
+        .hint(format!("Run the volume with PostgreSQL {found}. To copy it to a newer major version: quorumctl volume upgrade"))
+}
+
 fn explain(settings: &AttachSettings, cluster: &LocalCluster, error: &TakeError) -> Failure {
     match error {
         TakeError::Config(error) => wrong_nodes(error),
@@ -218,6 +223,7 @@ fn explain(settings: &AttachSettings, cluster: &LocalCluster, error: &TakeError)
         TakeError::WhichVolume(_) => Failure::new(error.to_string())
             .hint("Check the addresses in pg_quorum.nodes, and pg_quorum.volume. To add a volume to these nodes: quorumctl volume create."),
         TakeError::OtherContent { volume, vdl } => other_content(cluster, *volume, *vdl),
+        TakeError::OtherCluster { volume, pg_major: Some(found), .. } if *found != MAJOR => other_major(*volume, *found),
         TakeError::OtherCluster { .. } => Failure::new(error.to_string())
             .hint("To import this cluster, set pg_quorum.volume to a new volume: quorumctl volume create. To run the volume's cluster, create a directory for it: quorumctl compute create."),
         TakeError::NoQuorum { problems } => Failure::new("fewer than four of the six storage nodes can take part")

@@ -42,7 +42,7 @@ impl LocalWal {
             open: None,
             end: from,
             records: 0,
-            check: RecordCheck::default(),
+            check: RecordCheck::new(self.facts.pg_major),
             refusal: None,
         }
     }

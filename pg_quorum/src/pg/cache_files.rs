@@ -281,7 +281,7 @@ fn layout() -> &'static Layout {
             data_checksums: false,
             pg_control_version: pg_sys::PG_CONTROL_VERSION,
             catalog_version: server::catalog_version(),
-            pg_major: pg_sys::PG_VERSION_NUM / 10_000,
+            pg_major: super::MAJOR,
         };
         Layout::new(Path::new(""), &facts)
     })

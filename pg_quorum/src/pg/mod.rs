@@ -36,3 +36,6 @@ pub mod transactions;
 pub mod wait_event;
 pub mod wal;
 pub mod worker;
+
+/// The major version that this library is built for.
+pub const MAJOR: types::PgMajor = types::PgMajor::V15;

@@ -25,7 +25,7 @@ pub unsafe fn record<'a>(reader: *mut XLogReaderState) -> Option<Record<'a>> {
             .zip(blocks)
             .filter(|(_, block)| block.in_use)
             .map(|(id, block)| reference(id, block));
-        let mut record = Record::empty();
+        let mut record = Record::empty(super::MAJOR);
         record.start = Lsn((*reader).ReadRecPtr);
         record.end = Lsn((*reader).EndRecPtr);
         record.prev = Lsn(header.xl_prev);

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use quorum::RequestContext;
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, ForkNumber, History, HistoryEntry, Lsn, Membership,
-    NodeName, Owner, RelFileNode, RelFork, SegmentId, SegmentMember, VolumeId, Way, is_wal_segment_size,
+    NodeName, Owner, PgMajor, RelFileNode, RelFork, SegmentId, SegmentMember, VolumeId, Way,
+    is_wal_segment_size,
 };
 use uuid::Uuid;
 
@@ -189,7 +190,7 @@ impl From<Membership> for v1::Membership {
 impl TryFrom<v1::ClusterFacts> for ClusterFacts {
     type Error = WireError;
     fn try_from(wire: v1::ClusterFacts) -> Result<ClusterFacts, WireError> {
-        let segment = wire.wal_segment_bytes;
+        let segment = wire.wal_segment_bytes.unwrap_or(wire.wal_segment_bytes_of_15);
         if !is_wal_segment_size(segment) {
             return Err(WireError::OutOfRange {
                 what: "the size of a WAL segment",
@@ -203,7 +204,7 @@ impl TryFrom<v1::ClusterFacts> for ClusterFacts {
             data_checksums: wire.data_checksums,
             pg_control_version: wire.pg_control_version,
             catalog_version: wire.catalog_version,
-            pg_major: wire.pg_major,
+            pg_major: wire.pg_major.try_into()?,
         })
     }
 }
@@ -213,11 +214,16 @@ impl From<ClusterFacts> for v1::ClusterFacts {
         v1::ClusterFacts {
             system_identifier: facts.system_identifier,
             timeline: facts.timeline,
-            wal_segment_bytes: facts.wal_segment_bytes,
+            wal_segment_bytes_of_15: if facts.pg_major == PgMajor::V15 {
+                facts.wal_segment_bytes
+            } else {
+                0
+            },
+            wal_segment_bytes: Some(facts.wal_segment_bytes),
             data_checksums: facts.data_checksums,
             pg_control_version: facts.pg_control_version,
             catalog_version: facts.catalog_version,
-            pg_major: facts.pg_major,
+            pg_major: facts.pg_major.into(),
         }
     }
 }

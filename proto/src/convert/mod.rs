@@ -28,6 +28,12 @@ pub enum WireError {
     History(#[from] types::HistoryError),
     #[error(transparent)]
     VolumeName(#[from] types::InvalidVolumeName),
+    #[error("the volume needs a newer release of pg_quorum: {0}")]
+    Major(#[from] types::UnsupportedMajor),
+    #[error("the node has protocol version {0}, but at least {own} is needed: upgrade quorumd", own = crate::VERSION)]
+    OldNode(u64),
+    #[error("the node needs protocol version {0} or later, but this program has {own}: upgrade the extension and quorumctl", own = crate::VERSION)]
+    OldClient(u64),
 }
 
 impl From<WireError> for tonic::Status {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use quorum::segment::{MetaError, SegmentMeta, decode_meta, encode_meta};
+use quorum::segment::{META_VERSION, MetaError, SegmentMeta, decode_meta, encode_meta};
 use types::NodeName;
 
 use crate::disk::{Disk, is_no_space, is_unreadable, read_around_bad_blocks};
@@ -40,6 +40,12 @@ pub enum MetaFileError {
         path: PathBuf,
         found: NodeName,
         wanted: NodeName,
+    },
+    #[error("{path} needs a newer quorumd: {source}")]
+    TooNew {
+        path: PathBuf,
+        #[source]
+        source: MetaError,
     },
     #[error("{path} is damaged: {source}")]
     Damaged {
@@ -73,7 +79,11 @@ impl MetaFile {
             path: path.clone(),
             source,
         })?;
-        let (meta, is_whole) = decode(&stored).map_err(|source| MetaFileError::Damaged { path, source })?;
+        let (meta, is_whole) = decode(&stored).map_err(|source| match source {
+            MetaError::Version(format) if format > META_VERSION => MetaFileError::TooNew { path, source },
+            MetaError::Major(_) => MetaFileError::TooNew { path, source },
+            _ => MetaFileError::Damaged { path, source },
+        })?;
         if meta.node != *node {
             return Err(MetaFileError::OtherNode {
                 path: dir.to_owned(),

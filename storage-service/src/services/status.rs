@@ -26,6 +26,7 @@ pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>)
         node: config.name.0.clone(),
         az: config.az.0.clone(),
         version: proto::VERSION,
+        oldest_client_version: proto::OLDEST_CLIENT_VERSION,
         free_bytes: segments.free_bytes(),
         is_draining: segments.is_draining(),
         segments: shown

@@ -166,7 +166,7 @@ impl Site {
             data_checksums: false,
             pg_control_version: 1300,
             catalog_version: 202_209_061,
-            pg_major: 15,
+            pg_major: types::PgMajor::V15,
         };
         v1::ImportChunk {
             header: Some(v1::import_chunk::Header {

@@ -124,7 +124,8 @@ impl Replay {
         };
         for raw in log.files.records() {
             let raw = raw.unwrap_or_else(|error| panic!("{error}"));
-            let record = Record::decode(&raw).unwrap_or_else(|error| panic!("{error}"));
+            let record =
+                Record::decode(&raw, log.files.facts.pg_major).unwrap_or_else(|error| panic!("{error}"));
             replay.record(&record, &log.ctx);
             let kind = (record.rmgr, record.kind_name());
             *replay

@@ -86,7 +86,7 @@ impl Coverage {
         let mut kinds = Vec::new();
         for rmgr in Rmgr::ALL {
             for info in (0..=0xF0).step_by(0x10) {
-                if let Some(kind) = identify(rmgr, info)
+                if let Some(kind) = identify(deployment::Binaries::locate().major, rmgr, info)
                     && !self.kinds.contains_key(&(rmgr, kind))
                     && !NEVER_WRITTEN
                         .iter()

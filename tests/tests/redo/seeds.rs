@@ -47,7 +47,7 @@ impl FlagBytes {
     fn learn(&mut self, log: &Log) {
         for raw in log.files.records() {
             let raw = raw.expect("a record");
-            let record = Record::decode(&raw).expect("a record");
+            let record = Record::decode(&raw, log.files.facts.pg_major).expect("a record");
             let values = self
                 .0
                 .entry(kind(&record))
@@ -148,7 +148,7 @@ impl Seeds {
     fn replay(&mut self, mut volume: Volume, log: &Log) {
         for raw in log.files.records() {
             let raw = raw.expect("a record");
-            let record = Record::decode(&raw).expect("a record");
+            let record = Record::decode(&raw, log.files.facts.pg_major).expect("a record");
             let effects = effects(&record, &log.ctx).expect("a record's effects");
             effects.meta.iter().for_each(|change| volume.change(change));
             let (record, images) = without_check_images(&record);

@@ -212,7 +212,7 @@ impl Servers {
             data_checksums: number(&text, "Data page checksum version") != 0,
             pg_control_version: number(&text, "pg_control version number") as u32,
             catalog_version: number(&text, "Catalog version number") as u32,
-            pg_major: 15,
+            pg_major: self.primary.binaries.major,
         };
         (facts, checkpoint(&text))
     }

@@ -252,7 +252,9 @@ impl Session {
 impl End {
     fn failed(error: &CallError, had_worked: bool) -> End {
         match error {
-            CallError::NotANode(_) | CallError::Malformed(_) => End::Refusing(error.to_string()),
+            CallError::NotANode(_) | CallError::Incompatible(_) | CallError::Malformed(_) => {
+                End::Refusing(error.to_string())
+            }
             CallError::Unreachable(_)
             | CallError::TimedOut(_)
             | CallError::Broken(_)

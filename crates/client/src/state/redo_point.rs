@@ -21,7 +21,7 @@ pub async fn redo_point(
     while let Some(chunk) = wal.next().await? {
         records.feed(chunk.wal);
         if let Some(record) = records.next_record()? {
-            return Ok(redo_of(&Record::decode(&record)?)?);
+            return Ok(redo_of(&Record::decode(&record, attachment.facts.pg_major)?)?);
         }
     }
     Err(StateError::NoCheckpoint(checkpoint))

@@ -18,7 +18,7 @@ mod survey;
 use std::time::{Duration, Instant};
 
 use quorum::writer::{Attempt, ChooseError, Takeover, Tenure, Verdict};
-use types::{Base, Lsn, Membership, Owner, VolumeId};
+use types::{Base, Lsn, Membership, Owner, PgMajor, VolumeId};
 use uuid::Uuid;
 
 use self::lease::LeaseWatch;
@@ -125,6 +125,8 @@ pub enum TakeError {
         volume: VolumeId,
         expected: u64,
         found: u64,
+        /// The volume's major version, if it has content.
+        pg_major: Option<PgMajor>,
     },
     #[error(
         "volume {volume} has content up to {vdl} that did not come from the requester: taking the volume would discard the requester's files"
@@ -362,6 +364,7 @@ impl Taking<'_> {
                 volume: roster.volume,
                 expected,
                 found: chosen.facts.system_identifier,
+                pg_major: Some(chosen.facts.pg_major),
             });
         }
         // Another compute may have written since the nodes reported their content.

@@ -79,6 +79,7 @@ pub(super) async fn survey(
             volume,
             expected,
             found,
+            pg_major: roster.voters().find_map(|status| Some(status.facts?.pg_major)),
         });
     }
     if located.is_unfinished() {

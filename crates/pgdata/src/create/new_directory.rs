@@ -15,7 +15,7 @@ use crate::PgdataError;
 use crate::compute::{ComputeIdentity, place_tripwire, request_force};
 use crate::write::{read_directory, remove_tree};
 
-/// The directories that `initdb` creates (`subdirs` in `initdb.c`, PostgreSQL 15), parents first.
+/// The directories that `initdb` creates in every version (`subdirs` in `initdb.c`), parents first.
 pub(super) const FOLDERS: [&str; 25] = [
     "global",
     "pg_wal",
@@ -415,7 +415,7 @@ mod tests {
                     data_checksums: false,
                     pg_control_version: 1300,
                     catalog_version: 202_209_061,
-                    pg_major: 15,
+                    pg_major: types::PgMajor::V15,
                 },
                 control_file: vec![7; BLOCK_SIZE].into(),
                 owner: None,

@@ -11,6 +11,7 @@ use super::new_directory::{
     time_zone_settings, write,
 };
 use crate::durable_file::write_durably;
+use crate::version::Version;
 use crate::{AuthMethod, NewDirectoryError, PgdataError};
 
 /// A directory that becomes a cluster for a stock server. If it is dropped before [`OrdinaryDirectory::finish`], its
@@ -60,6 +61,12 @@ impl OrdinaryDirectory {
         owner: Option<(u32, u32)>,
     ) -> Result<(), NewDirectoryError> {
         let pgdata = &self.pgdata;
+        for directory in Version::of(facts.pg_major).directories {
+            let path = pgdata.join(directory);
+            if !path.exists() {
+                make_folder(&path)?;
+            }
+        }
         let mut settings = settings(control);
         if let Some(command) = &self.restore_command {
             settings.push_str(&standby_settings(command));

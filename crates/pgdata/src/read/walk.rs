@@ -246,7 +246,7 @@ fn walk_slru(layout: &Layout, kind: SlruKind, sink: &mut Sink<'_>) -> Result<()>
 fn walk_prepared_transactions(layout: &Layout, sink: &mut Sink<'_>) -> Result<()> {
     for entry in read_directory(&layout.join("pg_twophase"))? {
         let name = entry.file_name();
-        let Some(xid) = name.to_str().and_then(|name| u32::from_str_radix(name, 16).ok()) else {
+        let Some(full_xid) = name.to_str().and_then(|name| u64::from_str_radix(name, 16).ok()) else {
             continue;
         };
         let file = std::fs::read(entry.path()).map_err(Failure::file("read", &entry.path()))?;
@@ -257,7 +257,7 @@ fn walk_prepared_transactions(layout: &Layout, sink: &mut Sink<'_>) -> Result<()
             ))
         })?;
         sink(ContentItem::PreparedTransaction {
-            xid,
+            xid: full_xid as u32,
             start: Lsn(0),
             end: Lsn(0),
             state: Bytes::copy_from_slice(state),

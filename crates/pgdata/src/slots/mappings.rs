@@ -54,7 +54,7 @@ pub(crate) fn for_each_mapping(
     for_each_wal_piece(layout, records.fed_up_to()..wal.end, |_, piece| {
         records.feed(piece);
         while let Some(raw) = records.next_record().map_err(unreadable)? {
-            let record = Record::decode(&raw).map_err(unreadable)?;
+            let record = Record::decode(&raw, facts.pg_major).map_err(unreadable)?;
             match RewriteMapping::of(&record).map_err(unreadable)? {
                 Some(mapping) if mapping.rewrite_start >= first => visit(mapping)?,
                 _ => {}

@@ -12,7 +12,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
-use types::{BLOCK_SIZE, ContentItem, DatabaseKey, ForkNumber, RelFileNode, RelFork, SlruKind, VolumeId};
+use types::{
+    BLOCK_SIZE, ContentItem, DatabaseKey, ForkNumber, Lsn, RelFileNode, RelFork, SlruKind, VolumeId,
+};
 use wal::ControlFile;
 
 use super::clear::{PRIVATE_TABLESPACES, read_directory, remove_tree};
@@ -58,6 +60,8 @@ pub struct Builder<'a> {
     databases: Vec<Database>,
     forks: Vec<(RelFork, u32)>,
     pages: Vec<(RelFork, u32, Bytes)>,
+    /// The prepared transactions: id, start of the record, state.
+    prepared: Vec<(u32, Lsn, Bytes)>,
     origins: Vec<Origin>,
     control_file: Option<Vec<u8>>,
 }
@@ -83,6 +87,22 @@ pub struct Built {
     pub found_blocks: Vec<u32>,
     /// The volume's `pg_control`, which has not been written yet.
     pub control_file: Vec<u8>,
+    /// The files of prepared transactions, each with the start of its record.
+    two_phase_files: Vec<(Lsn, PathBuf)>,
+}
+
+impl Built {
+    /// Removes the files of the transactions that a standby prepares by itself when it replays the log from `redo`.
+    ///
+    /// It would ignore a file that is newer than its checkpoint, and then skip the record because the file exists
+    /// (`ProcessTwoPhaseBuffer`, `PrepareRedoAdd`, twophase.c, 17.12).
+    ///
+    /// # Errors
+    /// If a file cannot be removed.
+    pub fn leave_to_replay(&self, redo: Lsn) -> Result<()> {
+        let mut replayed = self.two_phase_files.iter().filter(|(start, _)| *start >= redo);
+        replayed.try_for_each(|(_, path)| remove_tree(path))
+    }
 }
 
 impl<'a> Builder<'a> {
@@ -95,6 +115,7 @@ impl<'a> Builder<'a> {
             databases: Vec::new(),
             forks: Vec::new(),
             pages: Vec::new(),
+            prepared: Vec::new(),
             origins: Vec::new(),
             control_file: None,
         }
@@ -132,10 +153,9 @@ impl<'a> Builder<'a> {
                 first_page,
                 pages,
             } => write_slru_pages(self.layout, kind, first_page, &pages)?,
-            ContentItem::PreparedTransaction { xid, state, .. } => {
-                let path = self.layout.join(format!("pg_twophase/{xid:08X}"));
-                write_file(&path, &with_crc(state.into()))?;
-            }
+            ContentItem::PreparedTransaction {
+                xid, start, state, ..
+            } => self.prepared.push((xid, start, state)),
             ContentItem::ReplicationOrigin {
                 origin, remote_lsn, ..
             } => self.origins.push(Origin {
@@ -153,6 +173,7 @@ impl<'a> Builder<'a> {
         let control_file = self.control_file.take().ok_or_else(|| {
             Failure::new("the storage nodes' image of the volume has no pg_control").hint("This is a defect.")
         })?;
+        let two_phase_files = self.write_prepared_transactions(&control_file)?;
         let unlogged: HashSet<RelFileNode> = self
             .forks
             .iter()
@@ -175,7 +196,23 @@ impl<'a> Builder<'a> {
             databases: self.databases.len(),
             prepared_transactions: read_directory(&self.layout.join("pg_twophase"))?.len(),
             control_file,
+            two_phase_files,
         })
+    }
+
+    fn write_prepared_transactions(&self, control_file: &[u8]) -> Result<Vec<(Lsn, PathBuf)>> {
+        let mut files = Vec::new();
+        if self.prepared.is_empty() {
+            return Ok(files);
+        }
+        let control = ControlFile::parse(control_file).map_err(|_| malformed("pg_control"))?;
+        for (xid, start, state) in &self.prepared {
+            let name = (self.layout.version.two_phase_file)(*xid, control.checkpoint().next_full_xid);
+            let path = self.layout.join("pg_twophase").join(name);
+            write_file(&path, &with_crc(state.to_vec()))?;
+            files.push((*start, path));
+        }
+        Ok(files)
     }
 
     fn mark_locations(&self) -> Result<()> {

@@ -60,8 +60,8 @@ const SET_ASIDE: &str = "set_aside";
 /// The directory in [`OWN_DIRECTORY`] for the tablespaces of a replica.
 pub(super) const PRIVATE_TABLESPACES: &str = "tablespaces";
 
-/// Directories to empty unless all files are kept. `pg_wal` itself stays, because it may be a link.
-const ALWAYS_EMPTIED: [&str; 11] = [
+/// Directories to empty unless all files are kept.
+const ALWAYS_EMPTIED: [&str; 10] = [
     "pg_commit_ts",
     "pg_multixact/members",
     "pg_multixact/offsets",
@@ -71,7 +71,6 @@ const ALWAYS_EMPTIED: [&str; 11] = [
     "pg_subtrans",
     "pg_twophase",
     "pg_wal/archive_status",
-    "pg_wal",
     "pg_xact",
 ];
 
@@ -96,8 +95,9 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
         remove_tree(&layout.join(OWN_DIRECTORY).join(PRIVATE_TABLESPACES))?;
     }
     for directory in ALWAYS_EMPTIED {
-        empty_directory(&layout.join(directory), &["archive_status"])?;
+        empty_directory(&layout.join(directory), &[])?;
     }
+    empty_wal(layout)?;
     if keep != Keep::Statistics {
         empty_directory(&layout.join("pg_stat"), &[])?;
     }
@@ -135,14 +135,15 @@ pub fn available_bytes(path: &Path) -> Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Removes the WAL segments.
+/// Removes the WAL segments and their summaries. `pg_wal` itself stays, because it may be a link.
 pub fn empty_wal(layout: &Layout) -> Result<()> {
-    empty_directory(&layout.join("pg_wal"), &["archive_status"])
+    empty_directory(&layout.join("pg_wal"), &["archive_status"])?;
+    make_directories(layout)
 }
 
 /// Makes the directories that a server expects to find.
 pub fn make_directories(layout: &Layout) -> Result<()> {
-    for directory in DIRECTORIES {
+    for directory in DIRECTORIES.iter().chain(layout.version.directories) {
         let path = layout.join(directory);
         fs::create_dir_all(&path).map_err(Failure::file("create directory", &path))?;
     }

@@ -34,7 +34,7 @@ impl Opening {
         let record = state
             .epoch_start_record(facts, end, last_record_lsn, unix_time())
             .and_then(|record| {
-                state.track(&Record::decode(&record)?)?;
+                state.track(&Record::decode(&record, facts.pg_major)?)?;
                 Ok(record)
             })
             .map_err(|error: WalError| Failure::new(format!("no server can start at {end}: {error}")))?;

@@ -3,7 +3,7 @@
 //! ```text
 //! offset bytes
 //!      0     8  magic "PGQSEGM\n"
-//!      8     4  format version, 3
+//!      8     4  format version, 3 or 4
 //!     12     4  bytes of the body
 //!     16     4  CRC-32C of the body
 //!     20     -  body, in this order:
@@ -26,20 +26,24 @@
 //!        u32 control version, u32 catalog version, u32 major
 //! ```
 //!
+//! Formats 3 and 4 have the same layout. A program that knows only format 3 takes every log for PostgreSQL 15's, so
+//! volumes of other major versions are stored as format 4, which it refuses.
+//!
 //! Format 2 is still read. It has four unused bytes after the volume, and neither stamp nor ways.
 //!
 //! The file is written beside the old one, synced, renamed over it, and the directory is synced.
 
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    SegmentId, SegmentMember, VolumeId, Way, is_wal_segment_size,
+    PgMajor, SegmentId, SegmentMember, UnsupportedMajor, VolumeId, Way, is_wal_segment_size,
 };
 use uuid::Uuid;
 
 use super::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
 
 const MAGIC: &[u8; 8] = b"PGQSEGM\n";
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
+const VERSION_OF_15: u32 = 3;
 const OLDEST_VERSION: u32 = 2;
 const HEADER_BYTES: usize = 20;
 
@@ -52,6 +56,8 @@ pub enum MetaError {
         "segment metadata has format {0}, but this program supports only formats {OLDEST_VERSION} to {VERSION}"
     )]
     Version(u32),
+    #[error(transparent)]
+    Major(#[from] UnsupportedMajor),
     #[error("segment metadata has a wrong checksum")]
     Checksum,
     #[error("invalid segment metadata at byte {offset}: {what}")]
@@ -88,7 +94,9 @@ pub fn encode_meta(meta: &SegmentMeta) -> Vec<u8> {
     let body = body.0;
     let mut file = Vec::with_capacity(HEADER_BYTES + body.len());
     file.extend_from_slice(MAGIC);
-    file.extend_from_slice(&VERSION.to_le_bytes());
+    let is_of_15 = meta.base.is_none_or(|base| base.facts.pg_major == PgMajor::V15);
+    let version = if is_of_15 { VERSION_OF_15 } else { VERSION };
+    file.extend_from_slice(&version.to_le_bytes());
     file.extend_from_slice(&(body.len() as u32).to_le_bytes());
     file.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
     file.extend_from_slice(&body);
@@ -237,7 +245,7 @@ impl Writer {
         self.0.push(u8::from(facts.data_checksums));
         self.u32(facts.pg_control_version);
         self.u32(facts.catalog_version);
-        self.u32(facts.pg_major);
+        self.u32(facts.pg_major.into());
     }
 }
 
@@ -385,7 +393,7 @@ impl Reader<'_> {
             data_checksums: self.flag()?,
             pg_control_version: self.u32()?,
             catalog_version: self.u32()?,
-            pg_major: self.u32()?,
+            pg_major: self.u32()?.try_into()?,
         })
     }
 }
@@ -446,7 +454,7 @@ mod tests {
                     data_checksums: true,
                     pg_control_version: 1300,
                     catalog_version: 202_209_061,
-                    pg_major: 15,
+                    pg_major: PgMajor::V15,
                 },
             }),
             scl: Lsn(250),
@@ -482,6 +490,16 @@ mod tests {
         body.drain(volume_end + 8..volume_end + 8 + 24);
         body.splice(volume_end..volume_end, [0; 4]);
         assert_eq!(decode_meta(&file_of(2, &body)), Ok(meta));
+    }
+
+    #[test]
+    fn only_a_volume_of_15_is_stored_in_a_format_that_earlier_programs_read() {
+        for (pg_major, format) in PgMajor::ALL.into_iter().zip([3, 4, 4]) {
+            let mut meta = full();
+            meta.base.as_mut().unwrap().facts.pg_major = pg_major;
+            let file = encode_meta(&meta);
+            assert_eq!((file[8], decode_meta(&file)), (format, Ok(meta)));
+        }
     }
 
     #[test]

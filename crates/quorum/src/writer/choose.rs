@@ -147,7 +147,7 @@ mod tests {
                 data_checksums: false,
                 pg_control_version: 1300,
                 catalog_version: 1,
-                pg_major: 15,
+                pg_major: types::PgMajor::V15,
             }),
         }
     }

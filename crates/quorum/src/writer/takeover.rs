@@ -420,7 +420,7 @@ mod tests {
                 data_checksums: false,
                 pg_control_version: 1300,
                 catalog_version: 202_209_061,
-                pg_major: 15,
+                pg_major: types::PgMajor::V15,
             }),
         };
         let verdict = |having: u128, lacking: u128| {

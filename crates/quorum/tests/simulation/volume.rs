@@ -27,7 +27,7 @@ const FACTS: ClusterFacts = ClusterFacts {
     data_checksums: false,
     pg_control_version: 1300,
     catalog_version: 202_209_061,
-    pg_major: 15,
+    pg_major: types::PgMajor::V15,
 };
 
 pub fn segment_id(index: usize) -> SegmentId {

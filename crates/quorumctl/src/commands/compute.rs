@@ -60,7 +60,7 @@ struct Created {
     pgdata: PathBuf,
     volume: String,
     compute: String,
-    pg_major: u32,
+    pg_major: types::PgMajor,
     force: bool,
 }
 

@@ -6,7 +6,7 @@ use client::{LocateError, LocatedVolume, SegmentStatus, locate_volume};
 use quorum::QuorumSet;
 use quorum::segment::SegmentState;
 use serde::Serialize;
-use types::{Lsn, Way};
+use types::{Lsn, PgMajor, Way};
 
 use super::clone::{self, CloneFlags};
 use super::export::{self, Export};
@@ -85,7 +85,7 @@ struct VolumeRow {
     volume: String,
     name: Option<String>,
     system_identifier: Option<u64>,
-    pg_major: Option<u32>,
+    pg_major: Option<PgMajor>,
     timeline: Option<u32>,
     data_checksums: Option<bool>,
     membership_version: u64,

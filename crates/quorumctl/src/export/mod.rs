@@ -185,7 +185,7 @@ pub async fn export_volume(
                 return Err(ExportError::NoPlaceForTablespaces);
             }
             directory.follow(restore_command);
-            standby::copy(&layout, &attachment, &built.control_file, config, copying).await?
+            standby::copy(&layout, &attachment, &built, config, copying).await?
         }
     };
     let incomplete = name_missing(&layout, missing);

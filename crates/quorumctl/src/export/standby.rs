@@ -11,9 +11,9 @@
 use std::time::{Duration, Instant};
 
 use client::{Attachment, ClientConfig, Timeouts, Transport, observe_volume, read_wal, redo_point};
-use pgdata::{Failure, Layout};
+use pgdata::{Built, Failure, Layout};
 use types::Lsn;
-use wal::{ControlFile, Record, Rmgr, WalError, WalLayout, WalSplitter, identify};
+use wal::{ControlFile, Record, Rmgr, WalError, WalLayout, WalSplitter};
 
 use super::ExportError;
 
@@ -25,19 +25,20 @@ const FOLLOW_PATIENCE: Duration = Duration::from_secs(60);
 /// How long to ask the nodes for log that they may have removed.
 const LOG_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Copies the log, and its continuation while `copying` copies the pages as of the attachment's VDL. `control_file` is
-/// the volume's as of that LSN. Returns the standby's `pg_control`, and the output of `copying`.
+/// Copies the log, and its continuation while `copying` copies the pages as of the attachment's VDL. `built` is
+/// the directory as of that LSN. Returns the standby's `pg_control`, and the output of `copying`.
 ///
 /// # Errors
 /// The nodes no longer keep the log since the last checkpoint, a tablespace was created since then, or `copying` fails.
 pub async fn copy<T>(
     layout: &Layout,
     attachment: &Attachment,
-    control_file: &[u8],
+    built: &Built,
     config: &ClientConfig,
     copying: impl Future<Output = Result<T, ExportError>>,
 ) -> Result<(ControlFile, T), ExportError> {
-    let control = copy_log(layout, attachment, control_file, &config.transport).await?;
+    let control = copy_log(layout, attachment, &built.control_file, &config.transport).await?;
+    built.leave_to_replay(control.checkpoint().redo)?;
     let mut end = attachment.vdl;
     let copied = tokio::select! {
         copied = copying => copied?,
@@ -77,7 +78,7 @@ async fn copy_log(
             records.feed(chunk.wal.slice(before_redo..));
         }
         while let Some(record) = records.next_record().map_err(unreadable)? {
-            check_replayable(&Record::decode(&record).map_err(unreadable)?)?;
+            check_replayable(&Record::decode(&record, attachment.facts.pg_major).map_err(unreadable)?)?;
         }
     }
     control.set_standby(redo..end);
@@ -97,7 +98,7 @@ fn unreadable(error: WalError) -> ExportError {
 /// Refuses the creation of a tablespace. Its replay would link the tablespace to its original location, and not to the
 /// files of the export (`create_tablespace_directories`, tablespace.c, 15.18).
 fn check_replayable(record: &Record<'_>) -> Result<(), ExportError> {
-    if record.rmgr == Rmgr::Tablespace && identify(record.rmgr, record.info) == Some("CREATE") {
+    if record.rmgr == Rmgr::Tablespace && record.kind_name() == "CREATE" {
         return Err(ExportError::NewTablespace);
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! The pages that a record references.
 
-use crate::v15::kind::xlog;
+use crate::format::kind::xlog;
 use crate::{Record, Rmgr, WalError};
 
 use super::{Effects, PageEffect};

@@ -3,13 +3,10 @@
 use bytes::Bytes;
 use types::DatabaseKey;
 
-use crate::v15::kind::{database, relmap, tablespace};
+use crate::format::kind::{database, relmap, tablespace};
 use crate::{Record, WalError};
 
 use super::{Effects, MetaChange, unknown};
-
-/// `sizeof(RelMapFile)`, 15.18.
-const RELATION_MAP_BYTES: usize = 512;
 
 /// `dbase_redo`, 15.18.
 pub(super) fn add_database(record: &Record<'_>, effects: &mut Effects) -> Result<(), WalError> {
@@ -75,10 +72,11 @@ pub(super) fn add_relation_map(record: &Record<'_>, effects: &mut Effects) -> Re
     let mut reader = record.main_reader();
     let db = reader.u32()?;
     let spc = reader.u32()?;
-    if reader.count(1)? != RELATION_MAP_BYTES {
+    let length = reader.count(1)?;
+    if length != record.version().relation_map_bytes {
         return Err(reader.bad("a relation map of the wrong size"));
     }
-    let map = Bytes::copy_from_slice(reader.bytes(RELATION_MAP_BYTES)?);
+    let map = Bytes::copy_from_slice(reader.bytes(length)?);
     effects.meta.push(MetaChange::RelationMapUpdated {
         database: DatabaseKey { spc, db },
         map,

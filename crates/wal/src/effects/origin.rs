@@ -2,7 +2,7 @@
 
 use types::Lsn;
 
-use crate::v15::kind::replication_origin as kind;
+use crate::format::kind::replication_origin as kind;
 use crate::{Record, WalError};
 
 use super::{Effects, MetaChange, unknown};

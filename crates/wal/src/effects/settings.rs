@@ -2,9 +2,9 @@
 
 use types::SlruKind;
 
+use crate::format::kind::xlog;
+use crate::format::settings::Parameters;
 use crate::slru::{SlruRange, SlruTruncation};
-use crate::v15::kind::xlog;
-use crate::v15::settings::Parameters;
 use crate::{Record, RedoContext, WalError};
 
 use super::{Effects, MetaChange};

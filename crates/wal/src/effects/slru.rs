@@ -2,12 +2,12 @@
 
 use types::{PageKey, SlruKind};
 
+use crate::format::kind::{clog, commit_ts, multixact};
 use crate::records::{MultiXactCreation, MultiXactTruncation};
 use crate::slru::{
     MEMBERS_PER_PAGE, OFFSETS_PER_PAGE, PAGES_PER_FILE, SlruRange, SlruTruncation, next_multixact,
     previous_multixact,
 };
-use crate::v15::kind::{clog, commit_ts, multixact};
 use crate::{Record, WalError};
 
 use super::{Effects, MetaChange, unknown};
@@ -36,7 +36,7 @@ pub(super) fn add_multixact(record: &Record<'_>, effects: &mut Effects) -> Resul
         multixact::ZERO_OFF_PAGE => {
             // Not "full", because redo keeps what an older minor release's CREATE_ID has left on the page.
             let kind = SlruKind::MultiXactOffset;
-            let page = record.main_reader().u32()?;
+            let page = record.slru_page()?;
             effects.add_page(PageKey::Slru { kind, page }, false);
         }
         multixact::ZERO_MEM_PAGE => add_zeroed(record, SlruKind::MultiXactMember, effects)?,
@@ -87,14 +87,14 @@ fn add_multixact_truncation(truncation: &MultiXactTruncation, effects: &mut Effe
 
 /// Adds the page with whose number the record begins. It becomes all zeros.
 fn add_zeroed(record: &Record<'_>, kind: SlruKind, effects: &mut Effects) -> Result<(), WalError> {
-    let page = record.main_reader().u32()?;
+    let page = record.slru_page()?;
     effects.add_page(PageKey::Slru { kind, page }, true);
     Ok(())
 }
 
 /// Adds a truncation. The record begins with the number of the first page that remains.
 fn add_truncated_before(record: &Record<'_>, kind: SlruKind, effects: &mut Effects) -> Result<(), WalError> {
-    let cutoff_page = record.main_reader().u32()?;
+    let cutoff_page = record.slru_page()?;
     effects.meta.push(MetaChange::SlruTruncated(SlruTruncation {
         kind,
         range: SlruRange::Before { cutoff_page },

@@ -2,8 +2,8 @@
 
 use types::{ForkNumber, PageKey, RelFork};
 
+use crate::format::kind::storage as kind;
 use crate::redo::visibility_map::{HEAP_BLOCKS_PER_PAGE, page_with_tail_bits};
-use crate::v15::kind::storage as kind;
 use crate::{Record, WalError};
 
 use super::{Effects, MetaChange, PageEffect, free_space, unknown};

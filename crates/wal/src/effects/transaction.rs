@@ -4,9 +4,9 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use types::{PageKey, SlruKind};
 
+use crate::format::kind::transaction as kind;
 use crate::records::{Completion, Outcome, Preparation};
 use crate::slru::{CLOG_XIDS_PER_PAGE, COMMIT_TS_XIDS_PER_PAGE};
-use crate::v15::kind::transaction as kind;
 use crate::{Record, RedoContext, WalError};
 
 use super::{Effects, MetaChange, origin};

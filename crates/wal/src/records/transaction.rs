@@ -2,8 +2,8 @@
 
 use types::{Lsn, RelFileNode};
 
+use crate::format::kind::transaction as kind;
 use crate::reader::Reader;
-use crate::v15::kind::transaction as kind;
 use crate::{Record, WalError};
 
 const HAS_DATABASE: u32 = 1 << 0;
@@ -17,8 +17,6 @@ const HAS_DROPPED_STATISTICS: u32 = 1 << 8;
 
 /// `sizeof(RelFileNode)`.
 const RELATION_BYTES: usize = 12;
-/// `sizeof(xl_xact_stats_item)`.
-const STATISTICS_ITEM_BYTES: usize = 12;
 /// `sizeof(SharedInvalidationMessage)`.
 const INVALIDATION_BYTES: usize = 16;
 
@@ -99,8 +97,9 @@ impl<'a> Completion<'a> {
             relations = reader.bytes(n * RELATION_BYTES)?;
         }
         if has & HAS_DROPPED_STATISTICS != 0 {
-            let n = reader.count(STATISTICS_ITEM_BYTES)?;
-            reader.skip(n * STATISTICS_ITEM_BYTES)?;
+            let item_bytes = record.version().statistics_item_bytes;
+            let n = reader.count(item_bytes)?;
+            reader.skip(n * item_bytes)?;
         }
         if has & HAS_INVALIDATIONS != 0 && outcome == Outcome::Committed {
             let n = reader.count(INVALIDATION_BYTES)?;

@@ -5,12 +5,14 @@ use super::error::RedoFault;
 use super::fields::Fields;
 use super::heap_tuple::{HeapTuple, LoggedHeader, TUPLE_HEADER_BYTES, TupleId, write_header};
 use super::page::{PD_ALL_VISIBLE, PageLayout, Placement};
-use crate::v15::kind::heap as kind;
+use super::visibility_map::{apply_referenced_clears, is_of_map};
+use crate::format::kind::heap as kind;
 use crate::{BlockRef, Page, Record};
 
 /// Applies the record to the page of `block`. The caller handles full-page images.
 pub(super) fn redo(record: &Record<'_>, block: &BlockRef<'_>, page: &mut Page) -> Result<(), RedoFault> {
     match record.info & kind::OPERATION_MASK {
+        _ if is_of_map(block) => apply_referenced_clears(record, block, page),
         kind::INSERT => insert(record, block, page),
         kind::DELETE => delete(record, block, page),
         kind::UPDATE => update(record, block, page, false),

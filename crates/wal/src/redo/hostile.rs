@@ -8,8 +8,8 @@ use proptest::sample::Index;
 use proptest::test_runner::{Config, TestRunner};
 use types::{BLOCK_SIZE, ClusterFacts, ForkNumber, Lsn, PageKey, RelFileNode, RelFork};
 
+use crate::format::{BLOCK_HAS_DATA, BLOCK_WILL_INIT, ID_MAIN_DATA_LONG};
 use crate::raw_record::{NewRecord, RawRecord};
-use crate::v15::{BLOCK_HAS_DATA, BLOCK_WILL_INIT, ID_MAIN_DATA_LONG};
 use crate::{Page, Record, RedoContext, RedoError, Rmgr, WalLayout, apply, effects, mask_page};
 
 const REL: RelFork = RelFork {
@@ -27,7 +27,7 @@ const FACTS: ClusterFacts = ClusterFacts {
     data_checksums: false,
     pg_control_version: 1300,
     catalog_version: 202_209_061,
-    pg_major: 15,
+    pg_major: types::PgMajor::V15,
 };
 /// The start of the sample records. The LSNs of their pages are lower.
 const START: Lsn = Lsn(0x0500_0028);
@@ -81,7 +81,7 @@ impl SampleBlock {
 
 impl Sample {
     pub(crate) fn record(&self) -> Record<'static> {
-        Record::decode(self.raw()).expect("a well-formed record")
+        Record::decode(self.raw(), FACTS.pg_major).expect("a well-formed record")
     }
 
     /// Leaks the record, which does no harm in a test.
@@ -225,7 +225,7 @@ impl Damage {
             Damage::Length { block, len } => part_mut(sample, block).resize(*len, 0),
             Damage::DataNoise { block, noise } => part_mut(sample, block).clone_from(noise),
             Damage::Kind(info) => {
-                if crate::identify(sample.rmgr, *info).is_some() {
+                if crate::identify(FACTS.pg_major, sample.rmgr, *info).is_some() {
                     sample.info = *info;
                 }
             }

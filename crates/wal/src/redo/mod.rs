@@ -20,6 +20,7 @@ pub(crate) mod heap_tuple;
 mod hostile;
 pub(crate) mod index_tuple;
 pub(crate) mod page;
+pub(crate) mod prune;
 mod relation;
 mod sequence;
 mod slru;

@@ -6,8 +6,8 @@ use super::error::RedoFault;
 use super::fields::Fields;
 use super::page::PageLayout;
 use super::{brin, btree, generic, gin, gist, hash, heap, heap2, sequence, spgist, visibility_map};
+use crate::format::kind;
 use crate::image::restore_image;
-use crate::v15::kind;
 use crate::{BlockRef, Page, Record, RedoContext, Rmgr};
 
 /// Brings `page`, block `block` of `rel`, from the state before `record` to the state after it.

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use types::{BLOCK_SIZE, ClusterFacts, ForkNumber, Lsn, PageKey, RelFileNode, RelFork};
 
 use super::page::PageLayout;
+use crate::format::{BLOCK_HAS_DATA, BLOCK_SAME_REL, ID_MAIN_DATA_LONG};
 use crate::raw_record::NewRecord;
-use crate::v15::{BLOCK_HAS_DATA, BLOCK_SAME_REL, ID_MAIN_DATA_LONG};
 use crate::{Page, Record, RedoContext, Rmgr, WalLayout, apply, identify};
 
 const REL: RelFork = RelFork {
@@ -44,7 +44,7 @@ pub(crate) fn record(rmgr: Rmgr, info: u8, main: &[u8], blocks: &[TestBlock]) ->
         data_checksums: false,
         pg_control_version: 1300,
         catalog_version: 202_209_061,
-        pg_major: 15,
+        pg_major: types::PgMajor::V15,
     };
     let mut body = Vec::new();
     for (index, block) in blocks.iter().enumerate() {
@@ -75,7 +75,7 @@ pub(crate) fn record(rmgr: Rmgr, info: u8, main: &[u8], blocks: &[TestBlock]) ->
     };
     let raw = raw.encode(WalLayout::new(&facts)).unwrap();
     // The leak does no harm in a test.
-    Record::decode(Box::leak(Box::new(raw))).unwrap()
+    Record::decode(Box::leak(Box::new(raw)), facts.pg_major).unwrap()
 }
 
 /// Applies the record to `page`, the page of `block`.
@@ -97,7 +97,7 @@ pub(crate) fn hostile_records(
 ) -> impl Strategy<Value = (Record<'static>, Vec<TestBlock>)> {
     let kinds: Vec<u8> = (0..=0xF0)
         .step_by(0x10)
-        .filter(|info| identify(rmgr, *info).is_some())
+        .filter(|info| identify(types::PgMajor::V15, rmgr, *info).is_some())
         .collect();
     let block = move |id: u8| {
         prop::option::weighted(0.9, numbers(60)).prop_map(move |data| {

@@ -4,8 +4,12 @@
 //! header 24 | byte 0: heap blocks 3 2 1 0, each (all frozen, all visible) | byte 1: 7 6 5 4 | ...
 //! ```
 //!
-//! Clearing bits is a side effect of heap records that do not refer to the map page, and does not set its LSN.
-//! Therefore bits are cleared whatever the page's LSN is.
+//! Heap records clear bits in one of two forms, and one log can have both (`heap_xlog_vm_clear`, heapam.c, 17.12):
+//!
+//! - *implied*: the record does not refer to the map. Bits are cleared whatever the page's LSN is, and the LSN stays.
+//! - *referenced*: the map pages are among the record's blocks, and are treated like any other page.
+//!
+//! The record shows which form it has, so neither the major nor the minor version matters.
 
 use smallvec::SmallVec;
 use types::{BLOCK_SIZE, ForkNumber, Lsn, RelFileNode, RelFork};
@@ -13,8 +17,8 @@ use types::{BLOCK_SIZE, ForkNumber, Lsn, RelFileNode, RelFork};
 use super::error::RedoFault;
 use super::fields::Fields;
 use super::page::{HEADER_BYTES, PageLayout};
-use crate::v15::kind;
-use crate::{Page, Record, Rmgr};
+use crate::format::kind;
+use crate::{BlockRef, Page, Record, Rmgr};
 
 /// `MAPSIZE`.
 const MAP_BYTES: usize = BLOCK_SIZE - HEADER_BYTES;
@@ -28,15 +32,15 @@ const ALL_FROZEN: u8 = 0x02;
 /// `VISIBILITYMAP_VALID_BITS`.
 const VALID_BITS: u8 = 0x03;
 
-/// Bits that a record clears without referring to the map page.
+/// Bits that a record clears.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ImpliedClear {
+pub(crate) struct Clear {
     pub(crate) rel: RelFileNode,
     pub(crate) heap_block: u32,
     bits: u8,
 }
 
-impl ImpliedClear {
+impl Clear {
     /// Returns the map page that holds the bits.
     pub(crate) fn map_page(&self) -> (RelFork, u32) {
         map_page_of(self.rel, self.heap_block)
@@ -58,11 +62,11 @@ fn position(heap_block: u32) -> (usize, u32) {
 
 /// Returns the map bits that `record` clears, according to the `*_ALL_VISIBLE_CLEARED` and
 /// `XLH_LOCK_ALL_FROZEN_CLEARED` flags of heap records (heapam_xlog.h). An update may clear bits of two heap pages.
-pub(crate) fn implied_clears(record: &Record<'_>) -> Result<SmallVec<[ImpliedClear; 2]>, RedoFault> {
+fn clears(record: &Record<'_>) -> Result<SmallVec<[Clear; 2]>, RedoFault> {
     let mut clears = SmallVec::new();
     let mut clear = |id: u8, bits: u8| {
         let block = record.block(id).ok_or(RedoFault::MissingBlock { id })?;
-        clears.push(ImpliedClear {
+        clears.push(Clear {
             rel: block.rel.rel,
             heap_block: block.block,
             bits,
@@ -98,27 +102,61 @@ pub(crate) fn implied_clears(record: &Record<'_>) -> Result<SmallVec<[ImpliedCle
     Ok(clears)
 }
 
-/// Applies the clears that concern map page `map_block` of `rel` (`visibilitymap_clear`).
+/// Returns the bits that `record` clears on map pages that it does not refer to. A record that refers to one map page
+/// refers to all that it changes (`heap_xlog_update`, 17.12).
+pub(crate) fn implied_clears(record: &Record<'_>) -> Result<SmallVec<[Clear; 2]>, RedoFault> {
+    let mut clears = clears(record)?;
+    if record.blocks.iter().any(is_of_map) {
+        clears.clear();
+    }
+    Ok(clears)
+}
+
+pub(super) fn is_of_map(block: &BlockRef<'_>) -> bool {
+    block.rel.fork == ForkNumber::VisibilityMap
+}
+
+/// Applies the record to a map page that it does not refer to.
 pub(super) fn apply_implied_clears(
     record: &Record<'_>,
     map: RelFork,
     map_block: u32,
     page: &mut Page,
 ) -> Result<(), RedoFault> {
-    let mut is_affected = false;
-    for clear in implied_clears(record)? {
-        if clear.map_page() == (map, map_block) {
-            init_if_new(page);
-            let (byte, shift) = position(clear.heap_block);
-            page[byte] &= !(clear.bits << shift);
-            is_affected = true;
-        }
+    clear_bits(&implied_clears(record)?, (map, map_block), page).map(|_| ())
+}
+
+/// Applies the record to a map page that it refers to. If the bits are already clear, the page's LSN stays.
+pub(super) fn apply_referenced_clears(
+    record: &Record<'_>,
+    block: &BlockRef<'_>,
+    page: &mut Page,
+) -> Result<(), RedoFault> {
+    if record.end <= page.lsn() {
+        return Ok(());
     }
-    if is_affected {
-        Ok(())
-    } else {
-        Err(RedoFault::UnrelatedPage)
+    let has_changed = clear_bits(&clears(record)?, (block.rel, block.block), page)?;
+    if has_changed {
+        page.set_lsn(record.end);
     }
+    Ok(())
+}
+
+/// `visibilitymap_clear` for the clears that concern `map_page`. Returns whether any of the bits was set.
+fn clear_bits(clears: &[Clear], map_page: (RelFork, u32), page: &mut Page) -> Result<bool, RedoFault> {
+    let mut on_page = clears
+        .iter()
+        .filter(|clear| clear.map_page() == map_page)
+        .peekable();
+    on_page.peek().ok_or(RedoFault::UnrelatedPage)?;
+    init_if_new(page);
+    let mut has_changed = false;
+    for clear in on_page {
+        let (byte, shift) = position(clear.heap_block);
+        has_changed |= page[byte] & clear.bits << shift != 0;
+        page[byte] &= !(clear.bits << shift);
+    }
+    Ok(has_changed)
 }
 
 /// `vm_readbuf` and `vm_extend`: a map page that was never written to is an empty page.
@@ -135,8 +173,9 @@ pub(super) fn set(record_end: Lsn, heap_block: u32, flags: u8, page: &mut Page) 
     }
     init_if_new(page);
     let (byte, shift) = position(heap_block);
-    if flags != page[byte] >> shift & VALID_BITS {
-        page[byte] |= (flags & VALID_BITS) << shift;
+    let bits = flags & VALID_BITS;
+    if bits != page[byte] >> shift & VALID_BITS {
+        page[byte] |= bits << shift;
         page.set_lsn(record_end);
     }
     Ok(())

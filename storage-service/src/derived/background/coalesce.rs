@@ -270,7 +270,13 @@ fn write_images(
     // Versions that only readers at old positions see.
     let mut for_held: BTreeSet<(PageKey, Lsn)> = BTreeSet::new();
     for plan in held_plans {
-        let built = build(&plan, view.as_ref(), engine.log.as_ref(), scratch)?;
+        let built = build(
+            &plan,
+            view.as_ref(),
+            engine.log.as_ref(),
+            engine.facts().pg_major,
+            scratch,
+        )?;
         for (page, built) in plan.pages.iter().zip(built) {
             if let Some(version) = built.version.filter(|_| built.has_records)
                 && for_held.insert((page.key, version))
@@ -280,7 +286,13 @@ fn write_images(
             scratch.give_back(built.page);
         }
     }
-    let built = build(&plan, view.as_ref(), engine.log.as_ref(), scratch)?;
+    let built = build(
+        &plan,
+        view.as_ref(),
+        engine.log.as_ref(),
+        engine.facts().pg_major,
+        scratch,
+    )?;
     // Pages that were dropped after their records have no records left in the plan.
     let changed = portion
         .keys

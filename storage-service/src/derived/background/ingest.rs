@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use types::{Lsn, RelFork};
+use types::{Lsn, PgMajor, RelFork};
 use wal::{Effects, MetaChange, PageEffect, Record, RefusedRecord, WalError};
 
 use super::copy_database;
@@ -155,7 +155,8 @@ fn ingest_batch(engine: &Arc<Engine>, own: &mut Own, cuts: u64) -> Result<Progre
     }
     let read_next = |is_awaited: &AtomicBool| -> Result<(), DerivedError> {
         next.read(engine, end)?;
-        next.apart.fill(&next.records, is_awaited);
+        next.apart
+            .fill(&next.records, engine.facts().pg_major, is_awaited);
         Ok(())
     };
     let (read, progress) = engine.settings.redo_threads.with_ahead(read_next, index);
@@ -183,8 +184,8 @@ struct ApartRecord {
 
 impl TakenApart {
     /// Decodes as many records as time allows. Stops at a record that cannot be decoded, which is left until its turn.
-    fn fill(&mut self, records: &LogRecords, is_awaited: &AtomicBool) {
-        let (mut record, mut effects) = (Record::empty(), Effects::default());
+    fn fill(&mut self, records: &LogRecords, pg_major: PgMajor, is_awaited: &AtomicBool) {
+        let (mut record, mut effects) = (Record::empty(pg_major), Effects::default());
         for stored in records.iter() {
             if is_awaited.load(Ordering::Relaxed) || self.push(stored, &mut record, &mut effects).is_err() {
                 break;
@@ -245,7 +246,7 @@ fn index_records(
     };
     let mut batch = IndexBatch::after(last, changes);
     let mut apart = from_log.apart.iter();
-    let (mut record, mut effects) = (Record::empty(), Effects::default());
+    let (mut record, mut effects) = (Record::empty(engine.facts().pg_major), Effects::default());
     for stored in from_log.records.iter() {
         if stored.end > scl {
             break;
@@ -508,7 +509,7 @@ impl Known for KnownState<'_> {
         self.look_up(|state, view| state.meta(view, key, self.at), None)
     }
 
-    fn pg_major(&self) -> u32 {
+    fn pg_major(&self) -> PgMajor {
         self.engine.facts().pg_major
     }
 }

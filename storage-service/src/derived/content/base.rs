@@ -67,7 +67,7 @@ mod tests {
                 data_checksums: true,
                 pg_control_version: 1300,
                 catalog_version: 202_209_061,
-                pg_major: 15,
+                pg_major: types::PgMajor::V15,
             },
             copied: None,
             forked_at: None,

@@ -99,7 +99,7 @@ pub fn mark_at(read_point: &ReadPoint) -> Result<Mark, DerivedError> {
             return Err(failed("expected another record".to_owned()));
         };
         for stored in records.iter().take_while(|stored| stored.end <= at) {
-            mark.pass(stored);
+            mark.pass(stored, engine.facts().pg_major);
         }
         if mark.lsn < at && end > at {
             return Err(failed(format!("no record ends at {at}")));

@@ -3,7 +3,7 @@
 //! Several pages are built together. Their records are read in one pass over the log, each record is read and decoded
 //! once for all the pages that it changes, and all records of a page change one buffer in place.
 
-use types::{BLOCK_SIZE, Lsn};
+use types::{BLOCK_SIZE, Lsn, PgMajor};
 use wal::{Page, Record, WalError};
 
 use super::stored_page::StoredPage;
@@ -68,6 +68,7 @@ pub fn build(
     plan: &Plan,
     view: &dyn StoreView,
     log: &dyn RecordLog,
+    pg_major: PgMajor,
     scratch: &mut Scratch,
 ) -> Result<Vec<BuiltPage>, DerivedError> {
     let mut seen = vec![LastRecords::default(); plan.pages.len()];
@@ -85,7 +86,14 @@ pub fn build(
         works.push(work);
         wanted_behind.push(behind);
     }
-    apply_all(plan, &mut works, &wanted_behind, log, &mut scratch.records)?;
+    apply_all(
+        plan,
+        &mut works,
+        &wanted_behind,
+        log,
+        pg_major,
+        &mut scratch.records,
+    )?;
     Ok(works.into_iter().map(UnfinishedPage::finish).collect())
 }
 
@@ -207,6 +215,7 @@ fn apply_all(
     works: &mut [UnfinishedPage],
     wanted_behind: &[Lsn],
     log: &dyn RecordLog,
+    pg_major: PgMajor,
     buffer: &mut Vec<u8>,
 ) -> Result<(), DerivedError> {
     let is_wanted = |planned: &&PlannedRecord| planned.entry.end > wanted_behind[planned.page as usize];
@@ -221,7 +230,7 @@ fn apply_all(
             return false;
         };
         let entry = planned.entry;
-        let mut record = Record::empty();
+        let mut record = Record::empty(pg_major);
         let read = record.read(entry.start, entry.end, bytes);
         let record = read.as_ref().map(|()| &record);
         works[planned.page as usize].apply(plan, planned, record);

@@ -60,7 +60,13 @@ fn some_pages(
     let mut attempt = 1;
     let built = loop {
         let (plan, view) = plan(engine, keys, at)?;
-        match build(&plan, view.as_ref(), engine.log.as_ref(), scratch) {
+        match build(
+            &plan,
+            view.as_ref(),
+            engine.log.as_ref(),
+            engine.facts().pg_major,
+            scratch,
+        ) {
             // The log may have been trimmed since the plan was made. If so, there are images by now.
             Err(DerivedError::Log { .. }) if attempt < ATTEMPTS => attempt += 1,
             result => break result?,

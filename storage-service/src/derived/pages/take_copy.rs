@@ -26,7 +26,13 @@ pub fn take_copy(engine: &Engine, key: PageKey, copy: &Page, at: Lsn) -> Result<
         }
         (state.plan(&[key], at), engine.store.view())
     };
-    let built = build(&plan, view.as_ref(), engine.log.as_ref(), &mut Scratch::default())?;
+    let built = build(
+        &plan,
+        view.as_ref(),
+        engine.log.as_ref(),
+        engine.facts().pg_major,
+        &mut Scratch::default(),
+    )?;
     let is_unbuildable = |built: &BuiltPage| matches!(built.page, StoredPage::Unbuildable(_));
     for built in &built {
         engine.unbuildable.note(key, built);

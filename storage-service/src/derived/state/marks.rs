@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
-use types::Lsn;
+use types::{Lsn, PgMajor};
 use wal::{CheckpointState, Record, RedoContext, RefusedRecord};
 
 use crate::derived::record_log::StoredRecord;
@@ -26,9 +26,9 @@ pub struct Mark {
 impl Mark {
     /// Advances the mark past the next record. That record is already indexed, so if it is refused now, it was skipped
     /// then.
-    pub fn pass(&mut self, stored: StoredRecord<'_>) {
+    pub fn pass(&mut self, stored: StoredRecord<'_>, pg_major: PgMajor) {
         let mut checkpoint = self.checkpoint;
-        let passed = Record::parse(stored.start, stored.end, stored.bytes)
+        let passed = Record::parse(stored.start, stored.end, stored.bytes, pg_major)
             .and_then(|record| checkpoint.track(&record));
         match passed {
             Ok(()) => self.checkpoint = checkpoint,

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use types::{DatabaseKey, ForkNumber, Lsn, PageKey, RelFileNode, RelFork};
+use types::{DatabaseKey, ForkNumber, Lsn, PageKey, PgMajor, RelFileNode, RelFork};
 use wal::{MetaChange, PageEffect, RedoContext};
 
 use super::index::IndexEntry;
@@ -23,7 +23,7 @@ pub trait Known {
     /// The store fails.
     fn meta(&self, key: &MetaKey) -> Result<MetaValue, DerivedError>;
     /// Returns PostgreSQL's major version, which is the content of a new `PG_VERSION`.
-    fn pg_major(&self) -> u32;
+    fn pg_major(&self) -> PgMajor;
 }
 
 /// Sizes that were looked up or set, so that most records need no lookup. They are valid until the next cut.

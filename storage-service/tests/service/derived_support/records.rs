@@ -11,7 +11,7 @@ pub const FACTS: ClusterFacts = ClusterFacts {
     data_checksums: true,
     pg_control_version: 1300,
     catalog_version: 202_209_061,
-    pg_major: 15,
+    pg_major: types::PgMajor::V15,
 };
 
 const RM_XLOG: u8 = 0;

@@ -9,7 +9,7 @@ use anyhow::Result;
 use pg_quorum_tests::volume::Volume;
 use pg_quorum_tests::wal_files::WalFiles;
 use serde::Serialize;
-use types::PageKey;
+use types::{PageKey, PgMajor};
 use wal::{Page, PageEffect, RawRecord, Record, RedoContext, apply, effects};
 
 use crate::Wal;
@@ -47,7 +47,7 @@ pub fn run(wal: &Wal) -> Result<()> {
     };
     let mut families = BTreeMap::new();
     for (name, changes) in sample(wal, &files, &ctx)? {
-        let seconds = measure(&changes, &ctx)?;
+        let seconds = measure(&changes, files.facts.pg_major, &ctx)?;
         let changes = changes.len();
         families.insert(name, Family { changes, seconds });
     }
@@ -103,7 +103,7 @@ fn each_change(
 ) -> Result<()> {
     let mut volume = Volume::load(&wal.base);
     for raw in files.records().map_while(Result::ok) {
-        let record = Record::decode(&raw)?;
+        let record = Record::decode(&raw, files.facts.pg_major)?;
         let effects = effects(&record, ctx)?;
         for change in &effects.meta {
             volume.change(change);
@@ -121,7 +121,7 @@ fn each_change(
 }
 
 /// Returns the median time to apply all changes, in seconds.
-fn measure(changes: &[Change], ctx: &RedoContext) -> Result<f64> {
+fn measure(changes: &[Change], pg_major: PgMajor, ctx: &RedoContext) -> Result<f64> {
     let mut pages: Vec<Box<Page>> = changes.iter().map(|change| change.before.clone()).collect();
     let mut passes: Vec<Duration> = Vec::new();
     for _ in 0..PASSES {
@@ -130,7 +130,7 @@ fn measure(changes: &[Change], ctx: &RedoContext) -> Result<f64> {
         }
         let begin = Instant::now();
         for (page, change) in pages.iter_mut().zip(changes) {
-            apply(&Record::decode(&change.raw)?, &change.key, page, ctx)?;
+            apply(&Record::decode(&change.raw, pg_major)?, &change.key, page, ctx)?;
         }
         passes.push(begin.elapsed());
     }

@@ -49,7 +49,7 @@ pub fn run(wal: &Wal) -> Result<()> {
     while let Some(run) = records.next_run() {
         let mut unread = run.iter();
         let mut decoded: [(Record<'_>, Effects); AHEAD] =
-            std::array::from_fn(|_| (Record::empty(), Effects::default()));
+            std::array::from_fn(|_| (Record::empty(files.facts.pg_major), Effects::default()));
         while unread.len() > 0 {
             let mut count = 0;
             for ((record, _), (start, end, bytes)) in decoded.iter_mut().zip(unread.by_ref()) {

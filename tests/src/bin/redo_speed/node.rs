@@ -103,7 +103,7 @@ impl Material {
             page_changes: 0,
         };
         for raw in wal.records().map_while(Result::ok) {
-            let record = Record::decode(&raw)?;
+            let record = Record::decode(&raw, wal.facts.pg_major)?;
             let effects = effects(&record, &RedoContext::default())?;
             material.end = raw.end;
             material.records += 1;

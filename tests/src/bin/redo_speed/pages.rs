@@ -76,7 +76,7 @@ fn wanted(node: &LoneNode, records: usize) -> Result<(Lsn, Vec<Wanted>)> {
     let mut seen: HashMap<PageKey, Option<(Kind, usize)>> = HashMap::new();
     for raw in wal.records().skip(1).map_while(Result::ok) {
         end = raw.end;
-        let record = Record::decode(&raw)?;
+        let record = Record::decode(&raw, wal.facts.pg_major)?;
         let kind = match record.rmgr {
             Rmgr::Heap | Rmgr::Heap2 => Some(Kind::Heap),
             Rmgr::Btree => Some(Kind::Btree),

@@ -10,7 +10,7 @@ use super::error::RedoFault;
 use super::fields::Fields;
 use super::heap_tuple::TupleId;
 use super::page::{PageLayout, Placement};
-use crate::v15::kind::brin as kind;
+use crate::format::kind::brin as kind;
 use crate::{BlockRef, Page, Record};
 
 /// Applies the record to the page of `block`. The caller handles full-page images.

@@ -3,7 +3,7 @@
 
 use super::page::{BTP_HAS_GARBAGE, BtreePage};
 use super::tuple::{self, MAX_TUPLE_BYTES, StoredTid, TID_BYTES};
-use crate::redo::block::{BlockRedo, prepare};
+use crate::redo::block::change_if_needed;
 use crate::redo::compact::{delete_index_items, overwrite_index_item};
 use crate::redo::error::RedoFault;
 use crate::redo::fields::{Fields, U16Array};
@@ -12,25 +12,23 @@ use crate::{BlockRef, Page, Record};
 
 /// VACUUM: `xl_btree_vacuum`.
 pub(super) fn vacuum(record: &Record<'_>, block: &BlockRef<'_>, page: &mut Page) -> Result<(), RedoFault> {
-    remove_items(record, Fields::new(record.main), block, page)
+    change_if_needed(record, page, |page| {
+        remove_items(Fields::new(record.main), block, page)?;
+        if record.version().vacuum_clears_cycle_id {
+            BtreePage::of(page)?.set_cycle_id(0);
+        }
+        Ok(())
+    })
 }
 
 /// DELETE: `xl_btree_delete`, which starts with a conflict horizon.
 pub(super) fn delete(record: &Record<'_>, block: &BlockRef<'_>, page: &mut Page) -> Result<(), RedoFault> {
     let mut fields = Fields::new(record.main);
     let _latest_removed_xid = fields.u32()?;
-    remove_items(record, fields, block, page)
+    change_if_needed(record, page, |page| remove_items(fields, block, page))
 }
 
-fn remove_items(
-    record: &Record<'_>,
-    mut counts: Fields<'_>,
-    block: &BlockRef<'_>,
-    page: &mut Page,
-) -> Result<(), RedoFault> {
-    if prepare(record, page)? == BlockRedo::Done {
-        return Ok(());
-    }
+fn remove_items(mut counts: Fields<'_>, block: &BlockRef<'_>, page: &mut Page) -> Result<(), RedoFault> {
     let deleted_count = usize::from(counts.u16()?);
     let updated_count = usize::from(counts.u16()?);
     let mut data = Fields::new(block.data);
@@ -45,7 +43,6 @@ fn remove_items(
     }
     let mut btree_page = BtreePage::of(page)?;
     btree_page.set_flags(btree_page.flags() & !BTP_HAS_GARBAGE);
-    page.set_lsn(record.end);
     Ok(())
 }
 

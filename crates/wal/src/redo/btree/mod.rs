@@ -12,7 +12,7 @@ mod unlink;
 pub(crate) use page::{BTP_HAS_GARBAGE, BTP_LEAF, BTP_SPLIT_END, BtreePage};
 
 use super::error::RedoFault;
-use crate::v15::kind::btree as kind;
+use crate::format::kind::btree as kind;
 use crate::{BlockRef, Page, Record};
 
 /// Applies the record to the page of `block`. The caller handles full-page images.

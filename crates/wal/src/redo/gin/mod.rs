@@ -16,7 +16,7 @@ use super::block::{BlockRedo, prepare};
 use super::error::RedoFault;
 use super::fields::Fields;
 use super::page::PageLayout;
-use crate::v15::kind::gin as kind;
+use crate::format::kind::gin as kind;
 use crate::{BlockRef, Page, Record};
 
 /// `InvalidBlockNumber`.

@@ -17,6 +17,7 @@ pub(super) fn dead_items(record: &Record<'_>, page: &mut Page) -> Result<(), Red
     let mut fields = Fields::new(record.main);
     let _latest_removed_xid = fields.u32()?;
     let count = usize::from(fields.u16()?);
+    fields.take(record.version().catalog_flag_bytes)?;
     delete_index_items(page, fields.u16_array(count)?)?;
     let mut gist_page = GistPage::of(page)?;
     gist_page.clear_flags(F_HAS_GARBAGE);

@@ -9,7 +9,7 @@ pub(crate) use page::{F_FOLLOW_RIGHT, F_HAS_GARBAGE, GistPage};
 
 use super::error::RedoFault;
 use super::page::PageLayout;
-use crate::v15::kind::gist as kind;
+use crate::format::kind::gist as kind;
 use crate::{BlockRef, Page, Record};
 
 /// Applies the record to the page of `block`. The caller handles full-page images.

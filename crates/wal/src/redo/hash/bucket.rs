@@ -4,7 +4,7 @@ use super::page::{HashPage, LH_PAGE_HAS_DEAD_TUPLES};
 use crate::redo::block::change_if_needed;
 use crate::redo::compact::delete_index_items;
 use crate::redo::error::RedoFault;
-use crate::redo::fields::Fields;
+use crate::redo::fields::{Fields, U16Array};
 use crate::redo::index_tuple::take_aligned;
 use crate::redo::page::PageLayout;
 use crate::{BlockRef, Page, Record};
@@ -49,15 +49,19 @@ pub(super) fn delete(record: &Record<'_>, block: &BlockRef<'_>, page: &mut Page)
 /// `hash_xlog_vacuum_one_page`, block 0.
 pub(super) fn vacuum(record: &Record<'_>, page: &mut Page) -> Result<(), RedoFault> {
     change_if_needed(record, page, |page| {
-        let mut fields = Fields::new(record.main);
-        let _latest_removed_xid = fields.u32()?;
-        let count = fields.u32()? as usize;
-        if fields.remaining() > 0 {
-            delete_index_items(page, fields.u16_array(count)?)?;
-        }
+        delete_index_items(page, vacuumed_offsets(record)?)?;
         HashPage::of(page)?.clear_flags(LH_PAGE_HAS_DEAD_TUPLES);
         Ok(())
     })
+}
+
+/// Reads `xl_hash_vacuum_one_page`. In every version, the count fits into the first two of the four bytes before the offsets.
+pub(super) fn vacuumed_offsets<'a>(record: &Record<'a>) -> Result<U16Array<'a>, RedoFault> {
+    let mut fields = Fields::new(record.main);
+    let _conflict_horizon = fields.u32()?;
+    let count = usize::from(fields.u16()?);
+    fields.align(4);
+    fields.u16_array(count)
 }
 
 /// Adds `count` tuples. `data` has their line pointer numbers first, then the tuples.

@@ -7,6 +7,7 @@
 //!             (f64)           22 hashm_bmshift
 //! ```
 
+use super::bucket::vacuumed_offsets;
 use super::page::{HashPage, LH_META_PAGE, NewPage};
 use crate::redo::block::change_if_needed;
 use crate::redo::error::RedoFault;
@@ -132,10 +133,8 @@ pub(super) fn count_inserted(record: &Record<'_>, page: &mut Page) -> Result<(),
 /// `hash_xlog_vacuum_one_page`, block 1.
 pub(super) fn count_vacuumed(record: &Record<'_>, page: &mut Page) -> Result<(), RedoFault> {
     change_if_needed(record, page, |page| {
-        let mut fields = Fields::new(record.main);
-        let _latest_removed_xid = fields.u32()?;
-        let removed = fields.u32()? as i32;
-        put_tuple_count(page, tuple_count(page) - f64::from(removed));
+        let removed = vacuumed_offsets(record)?.len();
+        put_tuple_count(page, tuple_count(page) - removed as f64);
         Ok(())
     })
 }

@@ -15,7 +15,7 @@ pub(crate) use page::{
 };
 
 use super::error::RedoFault;
-use crate::v15::kind::hash as kind;
+use crate::format::kind::hash as kind;
 use crate::{BlockRef, Page, Record};
 
 /// Applies the record to the page of `block`. The caller handles full-page images.

@@ -102,8 +102,11 @@ pub(super) fn add_squeezed(
     block: &BlockRef<'_>,
     page: &mut Page,
 ) -> Result<(), RedoFault> {
+    let fields = SqueezeFields::read(record)?;
+    if fields.tuples == 0 && !fields.writes_to_previous && !record.version().squeeze_always_sets_lsn {
+        return Ok(());
+    }
     change_if_needed(record, page, |page| {
-        let fields = SqueezeFields::read(record)?;
         if fields.tuples > 0 {
             add_tuples(page, block.data, fields.tuples)?;
         }

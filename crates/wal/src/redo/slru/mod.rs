@@ -6,7 +6,7 @@ mod multixact;
 
 use types::SlruKind;
 
-use crate::v15::kind;
+use crate::format::kind;
 use crate::{Record, RedoContext, Rmgr, WalError};
 
 use super::Page;
@@ -36,7 +36,7 @@ pub(super) fn apply(
 
 /// Zeroes the page if the record, which has only a page number, is for this page.
 fn zero(record: &Record<'_>, number: u32, page: &mut Page) -> Result<bool, WalError> {
-    if record.main_reader().u32()? != number {
+    if record.slru_page()? != number {
         return Ok(false);
     }
     page.fill(0);

@@ -7,13 +7,13 @@
 //! and nothing else was created ahead, and keeps that entry. Any other content is from before the counter wrapped
 //! around, and is cleared.
 
+use crate::format::kind::multixact as kind;
 use crate::records::MultiXactCreation;
 use crate::redo::Page;
 use crate::slru::{
     FIRST_MULTIXACT, MEMBER_GROUP_BYTES, MEMBERS_PER_GROUP, MEMBERS_PER_PAGE, OFFSETS_PER_PAGE,
     next_multixact,
 };
-use crate::v15::kind::multixact as kind;
 use crate::{Record, WalError};
 
 /// Size in bytes of an entry on an offsets page.
@@ -22,7 +22,7 @@ const OFFSET_BYTES: usize = 4;
 pub(super) fn apply_to_offsets(record: &Record<'_>, number: u32, page: &mut Page) -> Result<bool, WalError> {
     match record.kind() {
         kind::ZERO_OFF_PAGE => {
-            if record.main_reader().u32()? != number {
+            if record.slru_page()? != number {
                 return Ok(false);
             }
             if !was_made_ahead(number, page) {

@@ -12,7 +12,7 @@ mod tuple;
 mod vacuum;
 
 use super::error::RedoFault;
-use crate::v15::kind::spgist as kind;
+use crate::format::kind::spgist as kind;
 use crate::{BlockRef, Page, Record};
 
 /// Applies the record to the page of `block`. The caller handles full-page images.

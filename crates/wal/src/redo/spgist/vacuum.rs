@@ -72,6 +72,7 @@ pub(super) fn redirects(record: &Record<'_>, page: &mut Page) -> Result<(), Redo
     // The placeholders from here to the end of the page are removed; 0 if there are none.
     let first_placeholder = fields.u16()?;
     let _newest_redirect_xid = fields.u32()?;
+    fields.take(record.version().catalog_flag_bytes)?;
     for offset in fields.u16_array(usize::from(redirect_count))? {
         tuple::redirect_to_placeholder(page.item_mut(offset)?)?;
     }

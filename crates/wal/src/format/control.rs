@@ -2,20 +2,8 @@
 
 use std::ops::Range;
 
-/// `PG_CONTROL_VERSION`.
-pub(crate) const CONTROL_VERSION: u32 = 1300;
-/// `CATALOG_VERSION_NO` of PostgreSQL 15. The control version is not enough, because other major versions have the same
-/// one.
-pub(crate) const CATALOG_VERSION: u32 = 202_209_061;
-/// PostgreSQL's major version.
-pub(crate) const MAJOR_VERSION: u32 = 15;
-
 /// `PG_CONTROL_FILE_SIZE`: the data, then zeros.
 pub(crate) const FILE_BYTES: usize = 8192;
-/// Offset of the checksum, which covers everything before it.
-pub(crate) const CRC: usize = 288;
-/// End of the data, without padding.
-pub(crate) const DATA_END: usize = CRC + 4;
 
 pub(crate) const SYSTEM_IDENTIFIER: usize = 0;
 pub(crate) const CONTROL_VERSION_AT: usize = 8;

@@ -1,15 +1,16 @@
-//! A replication slot's state file (`ReplicationSlotOnDisk`, slot.c, 15.18).
+//! A replication slot's state file (`ReplicationSlotOnDisk`, slot.c, 15.18 and 17.12).
 //!
 //! ```text
 //!  0 magic   4 CRC of the rest   8 version   12 length   16 name   80 database   84 persistency   88 xmin
-//!  92 catalog_xmin   96 restart_lsn   104 invalidated_at   112 confirmed_flush   120 two_phase_at   128 two_phase, plugin
+//!  92 catalog_xmin   96 restart_lsn   104 invalidation   112 confirmed_flush   120 two_phase_at   128 two_phase, plugin
 //! ```
 
-use types::Lsn;
+use types::{Lsn, PgMajor};
+
+use crate::version::Version;
 
 const FILE_BYTES: usize = 200;
 const MAGIC: u32 = 0x0105_1CA1;
-const VERSION: u32 = 2;
 /// `RS_PERSISTENT`.
 const PERSISTENT: u32 = 0;
 
@@ -31,11 +32,16 @@ impl SlotState {
         let file: &[u8; FILE_BYTES] = file.try_into().ok()?;
         let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| file[at + byte]));
         let lsn = |at: usize| Lsn(u64::from_le_bytes(std::array::from_fn(|byte| file[at + byte])));
-        let is_intact = word(0) == MAGIC && word(4) == crc32c::crc32c(&file[8..]) && word(8) == VERSION;
+        let is_intact = word(0) == MAGIC && word(4) == crc32c::crc32c(&file[8..]);
+        let version = PgMajor::ALL
+            .into_iter()
+            .map(Version::of)
+            .find(|version| version.slot_version == word(8))?;
+        let is_invalidated = version.has_slot_invalidation_cause && word(104) != 0;
         is_intact.then(|| SlotState {
             is_logical: word(80) != 0,
             is_persistent: word(84) == PERSISTENT,
-            restart_lsn: Some(lsn(96)).filter(|lsn| lsn.is_valid()),
+            restart_lsn: Some(lsn(96)).filter(|lsn| lsn.is_valid() && !is_invalidated),
             highest_lsn: lsn(96).max(lsn(112)).max(lsn(120)),
         })
     }

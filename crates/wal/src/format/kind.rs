@@ -1,8 +1,10 @@
 //! The kinds of records: the high four bits of `xl_info`, by resource manager, with the names that `pg_waldump` prints
-//! (`rm_identify`). What is not in this table is unknown.
+//! (`rm_identify`). The kinds here are those of every version. Each version adds its own to make its [`KindTable`].
 
+use super::INFO_KIND_MASK;
 use crate::Rmgr;
 
+/// Defines a module of constants for each resource manager, and the list `KINDS`.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $rmgr:ident $module:ident {
         $($name:ident = $value:literal $text:literal,)* $(| $($flag:ident = $bits:literal),*)?
@@ -13,13 +15,36 @@ macro_rules! kinds {
             $($(pub(crate) const $flag: u8 = $bits;)*)?
         })*
 
-        /// The kinds of a resource manager's records.
-        pub(super) const fn names(rmgr: Rmgr) -> &'static [(u8, &'static str)] {
-            match rmgr {
-                $(Rmgr::$rmgr => &[$(($value, $text)),*],)*
-            }
-        }
+        const KINDS: &[($crate::Rmgr, u8, &str)] = &[$($(($crate::Rmgr::$rmgr, $value, $text),)*)*];
     };
+}
+pub(crate) use kinds;
+
+/// The names of all kinds of one major version. A kind that is not in the table is unknown.
+pub(crate) struct KindTable([[Option<&'static str>; 16]; Rmgr::ALL.len()]);
+
+impl KindTable {
+    /// The kinds that all versions have.
+    pub(crate) const SHARED: KindTable = KindTable([[None; 16]; Rmgr::ALL.len()]).with(KINDS);
+
+    pub(crate) const fn with(mut self, mut kinds: &[(Rmgr, u8, &'static str)]) -> KindTable {
+        while let [(rmgr, kind, name), rest @ ..] = kinds {
+            let place = &mut self.0[*rmgr as usize][*kind as usize >> 4];
+            assert!(place.is_none(), "two kinds have the same number");
+            *place = Some(*name);
+            kinds = rest;
+        }
+        self
+    }
+
+    #[inline]
+    pub(crate) fn name(&self, rmgr: Rmgr, info: u8) -> Option<&'static str> {
+        let kind = match rmgr {
+            Rmgr::Transaction => info & transaction::OPERATION_MASK,
+            _ => info & INFO_KIND_MASK,
+        };
+        self.0[rmgr as usize][usize::from(kind >> 4)]
+    }
 }
 
 kinds! {
@@ -96,9 +121,6 @@ kinds! {
     /// `access/heapam_xlog.h`.
     Heap2 heap2 {
         REWRITE = 0x00 "REWRITE",
-        PRUNE = 0x10 "PRUNE",
-        VACUUM = 0x20 "VACUUM",
-        FREEZE_PAGE = 0x30 "FREEZE_PAGE",
         VISIBLE = 0x40 "VISIBLE",
         MULTI_INSERT = 0x50 "MULTI_INSERT",
         MULTI_INSERT_INIT = 0xD0 "MULTI_INSERT+INIT",

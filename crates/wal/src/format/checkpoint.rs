@@ -8,10 +8,11 @@ use crate::reader::Reader;
 /// `sizeof(CheckPoint)`, 15.18.
 pub(crate) const CHECKPOINT_BYTES: usize = 88;
 
-/// `CheckPoint` (`catalog/pg_control.h`, 15.18), also a part of `pg_control`.
+/// `CheckPoint` (`catalog/pg_control.h`, 17.12), also a part of `pg_control`.
 ///
 /// ```text
-///  0 redo u64 | 8 ThisTimeLineID u32 | 12 PrevTimeLineID u32 | 16 fullPageWrites bool, 7 zeros | 24 nextXid u64
+///  0 redo u64 | 8 ThisTimeLineID u32 | 12 PrevTimeLineID u32 | 16 fullPageWrites bool, 3 zeros
+/// 20 wal_level i32 | 24 nextXid u64
 /// 32 nextOid u32 | 36 nextMulti u32 | 40 nextMultiOffset u32 | 44 oldestXid u32 | 48 oldestXidDB u32
 /// 52 oldestMulti u32 | 56 oldestMultiDB u32, 4 zeros | 64 time i64 | 72 oldestCommitTsXid u32
 /// 76 newestCommitTsXid u32 | 80 oldestActiveXid u32, 4 zeros
@@ -23,6 +24,8 @@ pub struct Checkpoint {
     pub timeline: u32,
     pub previous_timeline: u32,
     pub full_page_writes: bool,
+    /// 0 in a version that does not have this field.
+    pub wal_level: i32,
     /// The high half is the epoch, which counts how often the counter has wrapped.
     pub next_full_xid: u64,
     pub next_oid: u32,
@@ -48,7 +51,8 @@ impl Checkpoint {
         let timeline = reader.u32()?;
         let previous_timeline = reader.u32()?;
         let full_page_writes = reader.bool()?;
-        reader.skip(7)?;
+        reader.skip(3)?;
+        let wal_level = reader.i32()?;
         let next_full_xid = reader.u64()?;
         let next_oid = reader.u32()?;
         let next_multi = reader.u32()?;
@@ -68,6 +72,7 @@ impl Checkpoint {
             timeline,
             previous_timeline,
             full_page_writes,
+            wal_level,
             next_full_xid,
             next_oid,
             next_multi,
@@ -88,6 +93,7 @@ impl Checkpoint {
         let mut bytes = [0; CHECKPOINT_BYTES];
         bytes[0..8].copy_from_slice(&self.redo.0.to_le_bytes());
         bytes[16] = u8::from(self.full_page_writes);
+        bytes[20..24].copy_from_slice(&self.wal_level.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.next_full_xid.to_le_bytes());
         bytes[64..72].copy_from_slice(&self.time.to_le_bytes());
         for (at, word) in [
