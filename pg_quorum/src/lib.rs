@@ -1,4 +1,4 @@
-//! pg_quorum: an unmodified PostgreSQL 15 server whose log and pages live on six storage nodes.
+//! pg_quorum: an unmodified PostgreSQL server whose log and pages live on six storage nodes.
 //!
 //! Loaded by `shared_preload_libraries`. Sessions see the ordinary server. Below them,
 //!

@@ -18,6 +18,7 @@ use types::{BLOCK_SIZE, VolumeId};
 use crate::pg::config;
 use crate::pg::disks::Disk;
 use crate::pg::report;
+use crate::pg::version::{self, MAJOR, NEWEST_TESTED_MINOR, OLDEST_MINOR};
 use crate::pg::worker::needed_slots;
 
 static NODES: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
@@ -47,12 +48,6 @@ const STANDBY_NAMES: &str =
 const _: () = assert!(STANDBY_NAMES.len() > pg_sys::NAMEDATALEN as usize + 2);
 /// The value that configuration files may have.
 const STANDBY_ALIAS: &str = "pg_quorum";
-/// The first minor release that makes commits wait from the server's start on. Older ones also truncate relations in a
-/// different way.
-const OLDEST_SERVER: u64 = 150_013;
-/// The newest minor release with which all tests have run. Later ones may log records that the storage nodes do not
-/// know.
-const NEWEST_TESTED_SERVER: u64 = 150_018;
 
 /// Forced for every process and after every reload, whatever the configuration files say.
 const HELD: [(&str, &str); 9] = [
@@ -69,9 +64,18 @@ const HELD: [(&str, &str); 9] = [
     ("restart_after_crash", "on"),
 ];
 
+fn held() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
+    HELD.iter().chain(version::HELD_SETTINGS)
+}
+
+/// The minor release of the running server.
+fn minor_release() -> u64 {
+    config::get_number("server_version_num") % 10_000
+}
+
 /// Whether the setting is forced, so that `ALTER SYSTEM` may not change it.
 pub fn is_held(name: &str) -> bool {
-    HELD.iter().any(|(held, _)| held.eq_ignore_ascii_case(name))
+    held().any(|(held, _)| held.eq_ignore_ascii_case(name))
 }
 
 /// Returns the reason why a server would not start with this value of the setting.
@@ -428,13 +432,19 @@ pub fn force() {
         ),
         Ok(_) => {}
     }
-    if config::get_number("server_version_num") < OLDEST_SERVER {
+    if !(OLDEST_MINOR..).contains(&minor_release()) {
         refuse(
             format!(
-                "pg_quorum requires PostgreSQL 15.13 or a later 15 release, but this is {}",
+                "pg_quorum requires PostgreSQL {MAJOR}.{OLDEST_MINOR} or a later {MAJOR} release, but this is {}",
                 config::get("server_version")
             ),
             "Update the server's package.",
+        );
+    }
+    if !version::ALLOWS_ASSERTIONS && config::get("debug_assertions") == "on" {
+        refuse(
+            format!("pg_quorum needs a PostgreSQL {MAJOR} that was built without --enable-cassert"),
+            "Use the distribution's PostgreSQL.",
         );
     }
     if config::get("block_size") != BLOCK_SIZE.to_string() {
@@ -480,7 +490,7 @@ pub fn force() {
             "Remove the setting; every commit waits for four of the six storage nodes.",
         );
     }
-    for (name, value) in HELD {
+    for (name, value) in held() {
         config::force(name, value);
     }
     force_wal_keep_size();
@@ -489,10 +499,7 @@ pub fn force() {
 
 /// Logs which settings differ from the configuration files.
 pub fn explain_held() {
-    let held: Vec<String> = HELD
-        .iter()
-        .map(|(name, value)| format!("{name} = {value}"))
-        .collect();
+    let held: Vec<String> = held().map(|(name, value)| format!("{name} = {value}")).collect();
     pgrx::log!(
         "pg_quorum forces these settings, whatever the configuration says: {}, wal_keep_size = {}MB",
         held.join(", "),
@@ -509,11 +516,9 @@ pub fn explain_held() {
 
 /// Logs a warning if this server is newer than those that were tested.
 pub fn warn_of_untested_server() {
-    let version = config::get_number("server_version_num");
-    if version > NEWEST_TESTED_SERVER {
-        let tested = NEWEST_TESTED_SERVER % 10_000;
+    if minor_release() > NEWEST_TESTED_MINOR {
         pgrx::warning!(
-            "pg_quorum: this version was tested with PostgreSQL 15.{tested}, not with {}; check for a newer version of pg_quorum",
+            "pg_quorum: redo was tested with PostgreSQL {MAJOR}.{NEWEST_TESTED_MINOR}, not with {}, whose WAL may differ; check for a newer version of pg_quorum",
             config::get("server_version")
         );
     }

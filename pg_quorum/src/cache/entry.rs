@@ -6,7 +6,7 @@
 //!         generation     | unused | logged | exclusive | shared holders
 //! ```
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use types::Lsn;
@@ -57,6 +57,10 @@ pub struct ChunkEntry {
     pub(super) stamps: Stamps,
     /// Present blocks that have never been written. They read as zeros and take no disk space.
     pub(super) holes: [AtomicU64; 2],
+    /// How many asynchronous reads are under way.
+    pub(super) io_holds: AtomicU32,
+    /// Such a read has found a wrong page, so the next read must be one that can replace it.
+    pub(super) is_suspect: AtomicBool,
 }
 
 const _: () = assert!(size_of::<ChunkEntry>() == 448);
@@ -251,7 +255,13 @@ impl ChunkEntry {
     /// Prepares the entry for another chunk. Requires an exclusive hold, and bits that have been cleared.
     pub(super) fn forget_history(&self) {
         self.state.fetch_and(!LOGGED, Ordering::AcqRel);
-        for number in [&self.touched, &self.usage, &self.wanted_blocks, &self.stuck_until] {
+        for number in [
+            &self.io_holds,
+            &self.touched,
+            &self.usage,
+            &self.wanted_blocks,
+            &self.stuck_until,
+        ] {
             number.store(0, Ordering::Relaxed);
         }
         for number in [
@@ -396,7 +406,12 @@ impl ChunkEntry {
             number.store(0, Ordering::Relaxed);
         }
         self.stuck_until.store(0, Ordering::Relaxed);
+        self.io_holds.store(0, Ordering::Relaxed);
         self.set_ahead_of_log(false);
+    }
+
+    pub(super) fn has_io_hold(&self) -> bool {
+        self.io_holds.load(Ordering::Acquire) > 0
     }
 
     /// Whether a process has a hold. After a crash: whether a process had one when it ended, and may have left anything

@@ -8,6 +8,7 @@
 //! ```text
 //!   shared hold      read, write, extend through md.c; sets bits of blocks that were written
 //!   exclusive hold   installs fetched pages; clears bits (truncate, unlink, database-level operations)
+//!   I/O hold         an asynchronous read, from its start to its completion; only keeps the chunk from being dropped
 //!   no hold          waiting for storage, because a truncation in a critical section must not wait for that
 //! ```
 //!
@@ -41,6 +42,8 @@ mod stamps;
 mod surroundings;
 mod table;
 mod tablespaces;
+
+use std::ops::Range;
 
 use types::RelFork;
 
@@ -78,4 +81,15 @@ impl ChunkKey {
     pub fn end_block(self) -> u32 {
         (self.chunk + 1).saturating_mul(BLOCKS_PER_CHUNK)
     }
+}
+
+/// Splits a range of blocks at the edges of chunks.
+pub fn split_by_chunk(mut blocks: Range<u32>) -> impl Iterator<Item = Range<u32>> {
+    std::iter::from_fn(move || {
+        let first = blocks.next()?;
+        blocks.start = blocks
+            .end
+            .min(first.saturating_add(BLOCKS_PER_CHUNK - first % BLOCKS_PER_CHUNK));
+        Some(first..blocks.start)
+    })
 }

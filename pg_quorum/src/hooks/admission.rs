@@ -52,6 +52,7 @@ unsafe extern "C-unwind" fn after_authentication(port: *mut pg_sys::Port, status
 /// Unix sockets stay open to administrators who want to know what is wrong. Their statements are checked all the same.
 #[pg_guard]
 unsafe extern "C-unwind" fn admit_connection(is_local: bool) {
+    super::wal_sender::register();
     let shared = shared::state();
     refuse_if_changing_role(shared);
     if !is_local {

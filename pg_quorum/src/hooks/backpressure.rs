@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
 use pgrx::{pg_guard, pg_sys};
 
 use crate::link::log_limits;
-use crate::pg::{interrupts, report, session_signal};
+use crate::pg::{interrupts, report, session_signal, version};
 use crate::shared;
 
 /// Bytes of WAL that a session may write between two checks, so that sessions that write little are hardly ever held
@@ -52,13 +52,12 @@ unsafe impl Sync for Callback {}
 /// Finds the memory context, and installs the handler for the link worker's signal. Called in the postmaster, before it
 /// has children.
 pub fn prepare() {
-    const NAME: &CStr = c"HandleParallelMessages";
     // SAFETY: in the postmaster's main thread, where there are no parallel workers: the first call makes the context and does
     // nothing else. Names of memory contexts are constant strings.
     let context = unsafe {
-        pg_sys::HandleParallelMessages();
+        version::process_parallel_messages();
         let mut context = (*pg_sys::TopMemoryContext).firstchild;
-        while !context.is_null() && CStr::from_ptr((*context).name) != NAME {
+        while !context.is_null() && CStr::from_ptr((*context).name) != version::PARALLEL_MESSAGES_CONTEXT {
             context = (*context).nextchild;
         }
         context
@@ -66,7 +65,7 @@ pub fn prepare() {
     if context.is_null() {
         report::fatal(
             pgrx::PgSqlErrorCode::ERRCODE_INTERNAL_ERROR,
-            "pg_quorum could not find the memory context of HandleParallelMessages",
+            "pg_quorum could not find the memory context for messages of parallel workers",
             |report| report,
         );
     }
@@ -107,7 +106,7 @@ fn request_check() {
     unsafe {
         (&raw mut (*context).reset_cbs).write_volatile(callback);
         (&raw mut (*context).isReset).write_volatile(false);
-        (&raw mut pg_sys::ParallelMessagePending).write_volatile(true);
+        (&raw mut pg_sys::ParallelMessagePending).write_volatile(version::PENDING);
         (&raw mut pg_sys::InterruptPending).write_volatile(1);
     }
 }

@@ -9,12 +9,12 @@
 //! - `open` remembers which descriptors are WAL segments, and notices the end of a prepared transaction and of a
 //!   checkpoint.
 //! - `pread` of a WAL segment by a process that passes WAL on (a walsender, logical decoding) returns nothing at or
-//!   above the VDL. This does not apply to recovery and to reads of two-phase state.
+//!   above the VDL. This does not apply to recovery, to reads of two-phase state, and to physical streams, whose messages
+//!   wait instead ([`super::wal_sender`]).
 //! - `fopen` does not find `backup_label`, which is always in a compute's directory to stop servers without this
 //!   library (`pgdata::place_tripwire`).
 
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
-use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -28,8 +28,7 @@ use pgrx::pg_sys;
 use types::Lsn;
 
 use super::full_disk::{self, errno, set_errno};
-use super::wal_sender::WalMessage;
-use super::{backpressure, databases, sparse_copy, wal_files, xact};
+use super::{backpressure, databases, sparse_copy, wal_files, wal_sender, xact};
 use crate::link::log_limits;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
@@ -311,9 +310,6 @@ unsafe extern "C-unwind" fn pread(fd: c_int, buffer: *mut c_void, bytes: size_t,
         return unsafe { (originals().pread)(fd, buffer, bytes, offset) };
     };
     let start = segment_start + offset.cast_unsigned();
-    if let Some(message) = WalMessage::beginning_at(start) {
-        send_ahead(message, fd, segment_start..start + bytes as u64);
-    }
     let Some(vdl) = wait_until_durable(start + bytes as u64) else {
         set_errno(libc::EIO);
         return -1;
@@ -329,35 +325,18 @@ unsafe extern "C-unwind" fn pread(fd: c_int, buffer: *mut c_void, bytes: size_t,
     read
 }
 
-/// Sends the parts of a message as they become durable, except for the last one. `file` is the WAL in the file `fd`, from
-/// its first byte to the end of what the walsender reads. The walsender's own read reports any failure.
-fn send_ahead(mut message: WalMessage, fd: c_int, file: Range<Lsn>) {
-    while let Some(vdl) = wait_until_durable(message.unsent() + 1)
-        && (message.unsent() + 1..file.end).contains(&vdl)
-    {
-        let mut wal = vec![0_u8; vdl.bytes_since(message.unsent()) as usize];
-        let offset = message.unsent().bytes_since(file.start).cast_signed();
-        // SAFETY: the buffer has this many bytes.
-        let read = unsafe { (originals().pread)(fd, wal.as_mut_ptr().cast(), wal.len(), offset) };
-        if read != wal.len().cast_signed() {
-            return;
-        }
-        message.send_ahead(&wal);
-    }
-}
-
 /// Whether this process reads WAL in order to pass it on, as walsenders do, and logical decoding in ordinary sessions.
 fn passes_wal_on() -> bool {
     // SAFETY: plain variables of this process.
     let passes = unsafe { pg_sys::am_walsender || !pg_sys::MyReplicationSlot.is_null() };
     // SAFETY: reads shared memory, no preconditions in a process that has it.
-    passes && !unsafe { pg_sys::RecoveryInProgress() }
+    passes && !wal_sender::streams_physically() && !unsafe { pg_sys::RecoveryInProgress() }
 }
 
 /// Waits until the locally flushed WAL below `end` is durable, and returns the VDL. Returns `None` if it will not
 /// become durable, because the server is fenced or is stopping without a quorum. Readers that request whole pages get
 /// zeros after the flushed part. They know the flush position, and ignore the zeros.
-fn wait_until_durable(end: Lsn) -> Option<Lsn> {
+pub fn wait_until_durable(end: Lsn) -> Option<Lsn> {
     let shared = shared::state();
     // SAFETY: this function must not be called in recovery, which the caller has checked.
     let flushed = Lsn(unsafe { pg_sys::GetFlushRecPtr(std::ptr::null_mut()) });

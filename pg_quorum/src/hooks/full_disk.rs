@@ -65,11 +65,7 @@ pub fn write_all(fd: c_int, bytes: usize, write: impl Fn(usize) -> ssize_t) -> s
             done += written.cast_unsigned();
             continue;
         }
-        let error = errno();
-        if written == 0 || !says_full(error) || !room.make((bytes - done) as u64) {
-            // PostgreSQL reports only ENOSPC as a full disk (`errcode_for_file_access`, elog.c 15.18).
-            let is_page = written < 0 && says_full(error) && cache::has_hold();
-            set_errno(if is_page { libc::ENOSPC } else { error });
+        if written == 0 || !room.make_after_failure((bytes - done) as u64) {
             return if done > 0 { done.cast_signed() } else { written };
         }
     }
@@ -133,17 +129,30 @@ fn must_not_fail() -> bool {
 }
 
 /// The room that one write asks for.
-struct Room {
+pub struct Room {
     fd: c_int,
     since: Instant,
 }
 
 impl Room {
-    fn new(fd: c_int) -> Room {
+    pub fn new(fd: c_int) -> Room {
         Room {
             fd,
             since: Instant::now(),
         }
+    }
+
+    /// Called after a write has failed and set `errno`. Returns whether it is worth another try. If not, `errno` is the error
+    /// to report.
+    pub fn make_after_failure(&mut self, bytes: u64) -> bool {
+        let error = errno();
+        if !says_full(error) {
+            return false;
+        }
+        let has_room = self.make(bytes);
+        // PostgreSQL reports only ENOSPC as a full disk (`errcode_for_file_access`, elog.c 15.18).
+        set_errno(if cache::has_hold() { libc::ENOSPC } else { error });
+        has_room
     }
 
     /// Makes room, or waits a little. Returns whether the write is worth another try.

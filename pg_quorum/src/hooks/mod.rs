@@ -9,17 +9,17 @@ mod answers;
 mod backpressure;
 mod databases;
 mod files;
-mod full_disk;
+pub mod full_disk;
 mod libraries;
 mod promotion;
 mod redo;
 mod slots;
-mod smgr;
+pub mod smgr;
 mod sorted_builds;
 mod sparse_copy;
 mod statements;
 mod subscriptions;
-mod upstream;
+pub mod upstream;
 mod utility;
 mod wal_files;
 mod wal_sender;
@@ -35,7 +35,9 @@ use pgrx::pg_sys;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::{self, Patch};
 use crate::pg::presence_file::Lifetime;
-use crate::pg::{cache_files, config, layouts, md15, postmaster_death, presence_file, report, shmem, worker};
+use crate::pg::{
+    cache_files, config, fork, layouts, postmaster_death, presence_file, report, shmem, version, worker,
+};
 use crate::{attach, settings, shared};
 
 /// All pointers to swap, found and checked.
@@ -99,8 +101,7 @@ fn refuse_late_load() {
 
 fn find() -> Result<Vec<Patch>, ElfError> {
     let program = MainProgram::load()?;
-    let row = md15::find(&program)?;
-    let mut patches = row.patches(&smgr::hooks());
+    let mut patches = version::find(&program)?;
     patches.extend(files::find(&program)?);
     patches.extend(slots::find(&program)?);
     patches.extend(postmaster_death::find(&program)?);
@@ -119,7 +120,7 @@ fn refuse_server(found: &str) -> ! {
         "pg_quorum does not support this build of PostgreSQL",
         |report| {
             report.set_detail(found).set_hint(
-                "Use an unmodified PostgreSQL 15 for Linux on x86-64 or AArch64, such as Debian's, and a pg_quorum that was built with the headers of a similar release.",
+                "Use an unmodified PostgreSQL for Linux on x86-64 or AArch64, such as Debian's, and a pg_quorum that was built with the headers of a similar release.",
             )
         },
     )
@@ -140,6 +141,14 @@ unsafe extern "C-unwind" fn request() {
 /// the attach empties.
 #[pg_guard]
 unsafe extern "C-unwind" fn startup() {
+    fork::with_signals_blocked(prepare_and_attach);
+    if let Some(next) = NEXT_STARTUP.get().copied().flatten() {
+        // SAFETY: the hook that was there before; shared memory is in the state that it expects.
+        unsafe { next() }
+    }
+}
+
+fn prepare_and_attach() {
     refuse_custom_resource_managers();
     libraries::refuse_preloaded();
     if let Some(difference) = layouts::find_difference() {
@@ -158,10 +167,6 @@ unsafe extern "C-unwind" fn startup() {
     };
     swap();
     attach::attach(occasion);
-    if let Some(next) = NEXT_STARTUP.get().copied().flatten() {
-        // SAFETY: the hook that was there before; shared memory is in the state that it expects.
-        unsafe { next() }
-    }
 }
 
 fn create_wakeups() {
@@ -216,6 +221,7 @@ fn explain_held_once() {
     static EXPLAINED: OnceLock<()> = OnceLock::new();
     EXPLAINED.get_or_init(|| {
         settings::explain_held();
+        version::explain_io_method();
         settings::warn_of_untested_server();
     });
 }

@@ -14,7 +14,7 @@ use pgrx::pg_sys;
 use super::full_disk::set_errno;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
-use crate::pg::{report, server};
+use crate::pg::{report, server, version};
 use crate::shared::{self, SharedState};
 
 type Stat = unsafe extern "C-unwind" fn(*const c_char, *mut libc::stat) -> c_int;
@@ -65,12 +65,9 @@ unsafe extern "C-unwind" fn old_stat(_version: c_int, path: *const c_char, statu
 /// # Safety
 /// `path` must be a C string.
 unsafe fn divert_signal(path: *const c_char) -> bool {
-    // SAFETY: guaranteed by the caller; the setting is a C string or null.
-    let is_signal = unsafe {
-        let trigger = pg_sys::PromoteTriggerFile;
-        let path = CStr::from_ptr(path);
-        path == SIGNAL || !trigger.is_null() && path == CStr::from_ptr(trigger)
-    };
+    // SAFETY: guaranteed by the caller.
+    let name = unsafe { CStr::from_ptr(path) };
+    let is_signal = name == SIGNAL || version::is_promote_trigger(name);
     if !is_signal || !is_replica() {
         return false;
     }

@@ -23,7 +23,7 @@ use wal::{
 
 use super::databases;
 use crate::pg::patch::Patch;
-use crate::pg::{cache_files, redo, report};
+use crate::pg::{cache_files, redo, report, version};
 use crate::shared::{self, PageId, SharedState};
 
 type Redo = unsafe extern "C-unwind" fn(*mut XLogReaderState);
@@ -161,7 +161,7 @@ fn begin_pages(shared: &SharedState, record: &Record<'_>) -> Result<bool, WalErr
     if let Some(horizon) = conflict_horizon(record)?
         && let Some((fork, _)) = pages.first()
     {
-        redo::resolve_conflict(horizon, fork.rel);
+        redo::resolve_conflict(horizon, wal::is_catalog_conflict(record)?, fork.rel);
     }
     shared.replay.begin_decision();
     let is_cached = |(fork, page): &&(RelFork, PageEffect)| redo::is_in_buffers(*fork, block(page));
@@ -183,6 +183,7 @@ fn begin_pages(shared: &SharedState, record: &Record<'_>) -> Result<bool, WalErr
     for (fork, page) in &cached {
         redo::apply_to_buffer(record, *fork, block(page)).unwrap_or_else(|error| cannot_replay(&error));
     }
+    version::send_invalidations(record);
     let counter = match cached.is_empty() {
         true => &shared.counters.records_passed_over,
         false => &shared.counters.records_replayed_in_part,

@@ -21,13 +21,7 @@ type Rename = unsafe extern "C-unwind" fn(*const c_char, *const c_char) -> c_int
 /// # Errors
 /// The server does not import `rename`.
 pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
-    let (slots, expected) = program.import_slots("rename")?;
-    let patch = |slot| Patch {
-        slot,
-        expected,
-        replacement: rename as Rename as usize,
-    };
-    Ok(slots.into_iter().map(patch).collect())
+    program.replace_import("rename", rename as Rename as usize)
 }
 
 /// The meaning of a rename.

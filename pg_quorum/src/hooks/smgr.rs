@@ -4,67 +4,61 @@
 //! because their content can be fetched again. A write that finds the disk full makes room by itself
 //! ([`super::full_disk`]).
 //!
+//! The functions take ranges of blocks. [`version`] puts them into the table, with adapters where its signatures differ.
+//!
 //! A replica has no local page cache: it reads absent pages from storage, and drops what it evicts, because storage has
 //! replayed the same records.
 //!
 //! Nothing here raises an error in a critical section: truncation and unlinking only change the table, without
 //! allocating. A wait for storage responds only to cancel and termination, and never processes a barrier.
 
-use std::ffi::c_char;
+use std::ffi::c_int;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::pg_guard;
-use pgrx::pg_sys::{self, BlockNumber, ForkNumber, RelFileNodeBackend, SMgrRelation};
-use types::{BLOCK_SIZE, ForkNumber as Fork, RelFork};
+use pgrx::pg_sys::{self, BlockNumber, ForkNumber, SMgrRelation};
+use types::{ForkNumber as Fork, RelFork};
 
 use super::{backpressure, sorted_builds};
-use crate::cache::{ChunkKey, Stamp, Written, has_placeholder_lsn, release_at_exit};
+use crate::cache::{ChunkKey, Stamp, Written, has_placeholder_lsn, release_at_exit, split_by_chunk};
+use crate::pg::interrupts::InRead;
+use crate::pg::md::{self, BLOCKS_PER_SEGMENT};
 use crate::pg::md_files::{Target, guarded, lengthen, shared_fork};
-use crate::pg::md15::{BLOCKS_PER_SEGMENT, MdTable, md};
 use crate::pg::presence_file::table;
+use crate::pg::version::{self, FileNodeBackend};
 use crate::pg::{cache_files, clock, sequences, transactions};
 use crate::reads::{fetch, read_ahead, replica};
 use crate::shared::{self, Page};
 
-/// The storage manager's row with our functions in it.
-pub fn hooks() -> MdTable {
-    MdTable {
-        create,
-        unlink,
-        extend,
-        prefetch,
-        read,
-        write,
-        writeback,
-        truncate,
-        immedsync,
-        ..*md()
-    }
-}
-
 #[pg_guard]
-unsafe extern "C-unwind" fn read(
+pub unsafe extern "C-unwind" fn read(
     reln: SMgrRelation,
     number: ForkNumber::Type,
-    block: BlockNumber,
-    buffer: *mut c_char,
+    first: BlockNumber,
+    buffers: *mut *mut Page,
+    count: BlockNumber,
 ) {
+    // SAFETY: smgr.c passes this many buffers, which nobody else reads or writes before the pages are in them.
+    let pages = unsafe { std::slice::from_raw_parts_mut(buffers.cast::<&mut Page>(), count as usize) };
     let Some(target) = shared_target(reln, number) else {
         // SAFETY: the arguments that smgr.c passed.
-        return unsafe { (md().read)(reln, number, block, buffer) };
+        return unsafe { version::read_files(reln, number, first, pages) };
     };
-    // SAFETY: smgr.c passes a buffer of a block's size that nobody else reads or writes before the page is in it.
-    let page = unsafe { &mut *buffer.cast::<Page>() };
-    match is_replica() {
-        true => replica::read(target, block, page),
-        false => fetch::read(target, block, page),
+    let _in_read = InRead::enter();
+    if is_replica() {
+        for (block, page) in (first..).zip(pages) {
+            replica::read(target, block, page);
+        }
+    } else {
+        fetch::read(target, first, pages);
     }
 }
 
 /// The stamp of a fork's page in a buffer. Other processes may be changing the page's LSN.
-fn stamp(fork: RelFork, buffer: *mut c_char) -> Stamp {
-    // SAFETY: smgr.c passes a buffer of a block's size, as `page_buffer` is.
-    let page = unsafe { &*buffer.cast::<Page>() };
+fn stamp(fork: RelFork, buffer: *const Page) -> Stamp {
+    // SAFETY: smgr.c passes a buffer of a block's size.
+    let page = unsafe { &*buffer };
     Stamp::of_content(fork.fork, page).unwrap_or_else(|| {
         // SAFETY: as above; a page begins with its LSN.
         Stamp::of_lsn(unsafe { buffer.cast::<[u8; 8]>().read_volatile() })
@@ -72,27 +66,39 @@ fn stamp(fork: RelFork, buffer: *mut c_char) -> Stamp {
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn write(
+pub unsafe extern "C-unwind" fn write(
     reln: SMgrRelation,
     number: ForkNumber::Type,
-    block: BlockNumber,
-    buffer: *mut c_char,
-    skip_fsync: bool,
+    first: BlockNumber,
+    buffers: *const *const Page,
+    count: BlockNumber,
+    _skip_fsync: bool,
 ) {
+    // SAFETY: smgr.c passes this many buffers.
+    let buffers = unsafe { std::slice::from_raw_parts(buffers, count as usize) };
     let Some(target) = shared_target(reln, number) else {
         // SAFETY: the arguments that smgr.c passed; an ERROR becomes an unwinding panic here.
-        return unsafe { guarded(|| (md().write)(reln, number, block, buffer, skip_fsync)) };
+        return unsafe { guarded(|| version::write_files(reln, number, first, buffers)) };
     };
-    // SAFETY: smgr.c passes a buffer of a block's size that stays as it is during the call.
-    let page = unsafe { &*buffer.cast::<[u8; BLOCK_SIZE]>() };
+    for (block, buffer) in (first..).zip(buffers) {
+        // SAFETY: a buffer that smgr.c passed.
+        unsafe { write_page(target, block, *buffer) }
+    }
+}
+
+/// # Safety
+/// `buffer` must hold a page of which only hint bits and the LSN change during the call.
+unsafe fn write_page(target: Target, block: BlockNumber, buffer: *const Page) {
+    // SAFETY: guaranteed by the caller.
+    let page = unsafe { &*buffer };
     if is_replica() {
         return replica::note_written(target.fork, block, page);
     }
     let written = Written::judge(target.fork.fork, page, transactions::oldest_running_xid);
     target.write_held(block, |held| {
         let before = stamp(target.fork, buffer);
-        // SAFETY: the arguments that smgr.c passed; no sync is asked for.
-        unsafe { guarded(|| (md().write)(reln, number, block, buffer, true)) };
+        // SAFETY: guaranteed by the caller.
+        unsafe { target.write(block, &[buffer]) };
         held.put_written(block, written, false, cache_files::running());
         // With `wal_log_hints`, a process that sets a hint bit may change the LSN while the page is written.
         if stamp(target.fork, buffer) == before {
@@ -110,33 +116,57 @@ unsafe extern "C-unwind" fn write(
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn extend(
+pub unsafe extern "C-unwind" fn extend(
     reln: SMgrRelation,
     number: ForkNumber::Type,
     block: BlockNumber,
-    buffer: *mut c_char,
-    skip_fsync: bool,
+    buffer: *const Page,
+    _skip_fsync: bool,
 ) {
-    let Some(target) = shared_target(reln, number) else {
+    // SAFETY: smgr.c passes a buffer of a block's size that stays as it is during the call.
+    let page = unsafe { &*buffer };
+    add_blocks(reln, number, block..block.saturating_add(1), page, |_| {
         // SAFETY: the arguments that smgr.c passed; an ERROR becomes an unwinding panic here.
-        return unsafe { guarded(|| (md().extend)(reln, number, block, buffer, skip_fsync)) };
+        unsafe { guarded(|| md::mdextend(reln, number, block, buffer.cast(), true)) }
+    });
+}
+
+/// Adds blocks to a fork, each with the content `page`. `extend_files` adds some of them to the md files. Storage is not
+/// involved: it learns of the blocks from the records that change them.
+pub fn add_blocks(
+    reln: SMgrRelation,
+    number: ForkNumber::Type,
+    blocks: Range<u32>,
+    page: &Page,
+    extend_files: impl Fn(Range<u32>),
+) {
+    // The range is empty if the fork cannot grow any further, which md.c reports.
+    let Some(target) = shared_target(reln, number).filter(|_| !blocks.is_empty()) else {
+        return extend_files(blocks);
     };
     if is_replica() {
-        return lengthen(target.fork, target.nblocks()..block + 1);
+        return lengthen(target.fork, target.nblocks()..blocks.end);
     }
-    mark_jumped_over(target, block);
-    // SAFETY: smgr.c passes a buffer of a block's size that stays as it is during the call.
-    let page = unsafe { &*buffer.cast::<[u8; BLOCK_SIZE]>() };
+    mark_jumped_over(target, blocks.start);
     let written = Written::judge(target.fork.fork, page, transactions::oldest_running_xid);
-    target.write_held(block, |held| {
-        // SAFETY: the arguments that smgr.c passed; no sync is asked for.
-        unsafe { guarded(|| (md().extend)(reln, number, block, buffer, true)) };
-        held.put_written(block, written, true, cache_files::running());
-        held.set_stamp(block, stamp(target.fork, buffer));
-        held.touch(clock::tick());
-    });
+    let stamp = Stamp::of_page(target.fork.fork, page);
+    for part in split_by_chunk(blocks.clone()) {
+        target.write_held(part.start, |held| {
+            let running = cache_files::running();
+            if part.len() > 1 {
+                // A failure may leave some of the blocks in the file, and storage must never be asked for them.
+                part.clone().for_each(|block| held.put_hole(block, running));
+            }
+            extend_files(part.clone());
+            for block in part.clone() {
+                held.put_written(block, written, true, running);
+                held.set_stamp(block, stamp);
+            }
+            held.touch(clock::tick());
+        });
+    }
     if has_placeholder_lsn(page) {
-        sorted_builds::note_extended(target.fork, block);
+        blocks.for_each(|block| sorted_builds::note_extended(target.fork, block));
     }
     cache_files::after_growth(target.fork.rel.spc);
     backpressure::check_soon();
@@ -159,9 +189,9 @@ fn mark_jumped_over(target: Target, block: BlockNumber) {
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn create(reln: SMgrRelation, number: ForkNumber::Type, is_redo: bool) {
+pub unsafe extern "C-unwind" fn create(reln: SMgrRelation, number: ForkNumber::Type, is_redo: bool) {
     // SAFETY: the arguments that smgr.c passed; an ERROR (it exists) becomes an unwinding panic here.
-    unsafe { guarded(|| (md().create)(reln, number, is_redo)) }
+    unsafe { guarded(|| md::mdcreate(reln, number, is_redo)) }
     if let Some(target) = shared_target(reln, number)
         && !is_redo
     {
@@ -170,7 +200,7 @@ unsafe extern "C-unwind" fn create(reln: SMgrRelation, number: ForkNumber::Type,
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn unlink(rnode: RelFileNodeBackend, number: ForkNumber::Type, is_redo: bool) {
+pub unsafe extern "C-unwind" fn unlink(rnode: FileNodeBackend, number: ForkNumber::Type, is_redo: bool) {
     let all = 0..=Fork::ALL.len() as ForkNumber::Type - 1;
     let forks = match number {
         ForkNumber::InvalidForkNumber => all,
@@ -183,12 +213,12 @@ unsafe extern "C-unwind" fn unlink(rnode: RelFileNodeBackend, number: ForkNumber
     };
     forget(forks.clone());
     // SAFETY: the arguments that smgr.c passed.
-    unsafe { (md().unlink)(rnode, number, is_redo) };
+    unsafe { md::mdunlink(rnode, number, is_redo) };
     forget(forks); // what a late answer has put there in between
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn truncate(
+pub unsafe extern "C-unwind" fn truncate(
     reln: SMgrRelation,
     number: ForkNumber::Type,
     old_blocks: BlockNumber,
@@ -208,40 +238,54 @@ unsafe extern "C-unwind" fn truncate(
     unsafe {
         let open = (*reln).md_num_open_segs[number as usize];
         if u32::try_from(open).unwrap_or(0) * BLOCKS_PER_SEGMENT < old_blocks {
-            (md().nblocks)(reln, number);
+            md::mdnblocks(reln, number);
         }
-        (md().truncate)(reln, number, old_blocks, nblocks);
+        md::mdtruncate(reln, number, old_blocks, nblocks);
     }
     forget(); // what a late answer has put there in between
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn prefetch(
+pub unsafe extern "C-unwind" fn prefetch(
     reln: SMgrRelation,
     number: ForkNumber::Type,
-    block: BlockNumber,
+    first: BlockNumber,
+    count: c_int,
 ) -> bool {
     if is_replica() {
         return false;
     }
-    if let Some(target) = shared_target(reln, number) {
+    let blocks = first..first.saturating_add_signed(count);
+    if let Some(target) = shared_target(reln, number)
+        && advise_absent(target, blocks.clone()) == blocks.len()
+    {
+        return true;
+    }
+    // SAFETY: the arguments that smgr.c passed.
+    unsafe { version::prefetch_files(reln, number, blocks) }
+}
+
+/// Notes that these blocks will be needed soon, so that the absent ones are requested. Returns how many are absent.
+pub fn advise_absent(target: Target, blocks: Range<u32>) -> usize {
+    let mut absent = 0;
+    for block in blocks {
         let held = table().hold_existing(ChunkKey::of(target.fork, block));
         let is_in_file = held.as_ref().is_some_and(|held| held.is_in_file(block));
         let is_logged = held.is_some_and(|held| held.is_logged());
-        if !is_in_file {
-            if is_logged || read_ahead::is_under_way(target.fork) || !target.is_local() {
-                read_ahead::advise(target.fork, block, || target.nblocks());
-            }
-            return true;
+        if is_in_file {
+            continue;
+        }
+        absent += 1;
+        if is_logged || read_ahead::is_under_way(target.fork) || !target.is_local() {
+            read_ahead::advise(target.fork, block, || target.nblocks());
         }
     }
-    // SAFETY: the arguments that smgr.c passed.
-    unsafe { (md().prefetch)(reln, number, block) }
+    absent
 }
 
 /// Does nothing: write-back spreads the cost of a sync, and the md files are never synced.
 #[pg_guard]
-unsafe extern "C-unwind" fn writeback(
+pub unsafe extern "C-unwind" fn writeback(
     _reln: SMgrRelation,
     _number: ForkNumber::Type,
     _block: BlockNumber,
@@ -252,10 +296,10 @@ unsafe extern "C-unwind" fn writeback(
 /// Does nothing: the callers (index builds, `RelationCopyStorage`) have logged the pages, so the log makes them
 /// durable.
 #[pg_guard]
-unsafe extern "C-unwind" fn immedsync(_reln: SMgrRelation, _number: ForkNumber::Type) {}
+pub unsafe extern "C-unwind" fn skip_sync(_reln: SMgrRelation, _number: ForkNumber::Type) {}
 
 /// `None` for what is local only: temporary relations, and a replica's init forks.
-fn shared_target(reln: SMgrRelation, number: ForkNumber::Type) -> Option<Target> {
+pub fn shared_target(reln: SMgrRelation, number: ForkNumber::Type) -> Option<Target> {
     release_holds_at_exit();
     if number == ForkNumber::INIT_FORKNUM && is_replica() {
         return None;
@@ -278,7 +322,7 @@ fn release_holds_at_exit() {
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn release_holds(_code: std::ffi::c_int, _argument: pg_sys::Datum) {
+unsafe extern "C-unwind" fn release_holds(_code: c_int, _argument: pg_sys::Datum) {
     read_ahead::give_up();
     shared::state().page_slots.give_back_all(std::process::id());
     release_at_exit(table());

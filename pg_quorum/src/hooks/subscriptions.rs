@@ -5,32 +5,19 @@
 //! are disabled and lose their slot's name. The same transaction creates a replication origin that is named after the
 //! cluster. It records in the volume that later subscriptions are the clone's own.
 
-use std::ffi::{CString, c_char, c_int};
+use std::ffi::{CString, c_int};
 
 use pgrx::pg_sys::{self, Oid};
 use pgrx::{Spi, pg_guard};
 
 use crate::pg::nodes::text;
 use crate::pg::server;
+use crate::pg::version::Subscription;
 
 /// `SubscriptionRelationId` (`pg_subscription.h` 15.18).
 const CATALOG: Oid = Oid::from_u32(6100);
 /// Has no operator and no function, which the search path could replace.
 const DETACH: &str = "UPDATE pg_catalog.pg_subscription SET subenabled = false, subslotname = NULL";
-
-/// The beginning of `Subscription` (`pg_subscription.h` 15.18).
-#[repr(C)]
-struct Subscription {
-    oid: Oid,
-    database: Oid,
-    skip_lsn: u64,
-    name: *const c_char,
-    owner: Oid,
-    is_enabled: bool,
-    options: [u8; 4],
-    conninfo: *const c_char,
-    slot_name: *const c_char,
-}
 
 unsafe extern "C-unwind" {
     /// `worker_internal.h` 15.18.

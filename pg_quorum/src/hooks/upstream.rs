@@ -10,16 +10,10 @@ use std::sync::OnceLock;
 use pgrx::{pg_guard, pg_sys};
 
 use crate::pg::patch::Patch;
+use crate::pg::version;
 use crate::{settings, shared};
 
-type Connect = unsafe extern "C-unwind" fn(
-    *const c_char,
-    bool,
-    *const c_char,
-    *mut *mut c_char,
-) -> *mut pg_sys::WalReceiverConn;
-
-static ORIGINAL: OnceLock<Connect> = OnceLock::new();
+static ORIGINAL: OnceLock<pg_sys::walrcv_connect_fn> = OnceLock::new();
 
 /// Returns the patch for `walrcv_connect` (`WalReceiverFunctionsType`, walreceiver.h 15.18). Called in `_PG_init`.
 pub fn find() -> Option<Patch> {
@@ -29,32 +23,35 @@ pub fn find() -> Option<Patch> {
         pg_sys::WalReceiverFunctions.as_ref()?
     };
     let original = table.walrcv_connect?;
-    let _ = ORIGINAL.set(original);
+    let _ = ORIGINAL.set(Some(original));
+    let replacement: pg_sys::walrcv_connect_fn = Some(version::connect_upstream);
     Some(Patch {
         slot: &raw const table.walrcv_connect as usize,
         expected: original as usize,
-        replacement: connect as Connect as usize,
+        replacement: replacement? as usize,
     })
 }
 
-/// Has no pgrx guard, and holds nothing that needs dropping: an ERROR passes through this frame unchanged.
-unsafe extern "C-unwind" fn connect(
-    conninfo: *const c_char,
-    is_logical: bool,
-    application: *const c_char,
-    error: *mut *mut c_char,
-) -> *mut pg_sys::WalReceiverConn {
-    let original = ORIGINAL.get().expect("the table was found");
+/// Returns the function that the table held.
+pub fn original() -> pg_sys::walrcv_connect_fn {
+    ORIGINAL.get().copied().flatten()
+}
+
+/// Runs before a process connects, and returns the connection string to use. Has no pgrx guard, and holds nothing that needs
+/// dropping: an ERROR passes through this frame unchanged.
+///
+/// # Safety
+/// `conninfo` must be a C string.
+pub unsafe fn before_connect(conninfo: *const c_char) -> *const c_char {
     // SAFETY: the caller's arguments, and a plain variable of this process.
     unsafe {
         if pg_sys::IsLogicalWorker() {
             super::subscriptions::before_worker_connects();
         }
-        let conninfo = match pg_sys::MyBackendType {
+        match pg_sys::MyBackendType {
             pg_sys::BackendType::B_WAL_RECEIVER => choose(conninfo),
             _ => conninfo,
-        };
-        original(conninfo, is_logical, application, error)
+        }
     }
 }
 

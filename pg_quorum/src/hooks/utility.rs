@@ -182,7 +182,7 @@ fn mark_tablespace(location: &CStr) {
     if location.as_os_str().is_empty() {
         return; // in the data directory
     }
-    let folder = location.join(format!("PG_15_{}", server::catalog_version()));
+    let folder = location.join(format!("PG_{}_{}", crate::pg::MAJOR, server::catalog_version()));
     if let Err(failure) =
         pgdata::mark_tablespace(&server::data_directory(), location, &folder, VolumeId(volume))
     {

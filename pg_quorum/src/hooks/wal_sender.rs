@@ -1,24 +1,26 @@
-//! Lets a physical walsender send the durable part of a message while it waits for the rest.
+//! Keeps a physical walsender from sending WAL that is not durable.
 //!
-//! A walsender puts everything that has been flushed locally into one message (`XLogSendPhysical`, walsender.c 15.18), and
-//! its read waits until all of that is durable ([`super::files`]). Commits in the first part have been acknowledged by
-//! then, and would reach the replicas a whole round of the quorum late.
+//! A walsender puts everything that has been flushed locally into one message. It may take the bytes from the WAL buffers, without
+//! a system call (`XLogSendPhysical`, walsender.c 17.12). So the message itself is held back. It leaves in parts, each as soon as it
+//! is durable, because commits in the first part would otherwise reach the replicas a whole round of the quorum late.
 //!
 //! ```text
 //!   start                VDL                       flushed
-//!     |-- sent ahead ----|-- the walsender's own message, shortened --|
+//!     |-- sent now ------|-- sent as the VDL advances --|
 //! ```
 
-use std::cell::Cell;
 use std::ffi::{c_char, c_int};
-use std::ops::Range;
 use std::sync::OnceLock;
 
-use pgrx::{pg_guard, pg_sys};
+use pgrx::pg_sys::WalSndState;
+use pgrx::{PgSqlErrorCode, pg_guard, pg_sys};
 use types::Lsn;
 
+use super::files::wait_until_durable;
 use crate::pg::elf::exported;
 use crate::pg::md_files::guarded;
+use crate::pg::report;
+use crate::shared;
 
 /// `PQcommMethods` (libpq.h 15.18).
 #[derive(Clone, Copy)]
@@ -37,83 +39,76 @@ const COPY_DATA: c_char = b'd' as c_char;
 const WAL_DATA: u8 = b'w';
 const HEADER_BYTES: usize = 25;
 
-thread_local! {
-    /// The part of the walsender's next message that has been sent already.
-    static SENT_AHEAD: Cell<Option<Range<Lsn>>> = const { Cell::new(None) };
-}
+/// The connection's own functions.
+static ORIGINALS: OnceLock<Methods> = OnceLock::new();
 
-/// The message that a physical walsender is reading WAL for.
-pub struct WalMessage {
-    sent: Range<Lsn>,
-}
-
-impl WalMessage {
-    /// Returns the message that begins at `start`, or `None` if this process reads there for another purpose.
-    pub fn beginning_at(start: Lsn) -> Option<WalMessage> {
-        // SAFETY: plain variables of this process, and its own slot in shared memory, whose position only it changes.
-        let begins = unsafe {
-            !pg_sys::am_db_walsender && !pg_sys::MyWalSnd.is_null() && (*pg_sys::MyWalSnd).sentPtr == start.0
-        };
-        if !begins {
-            return None;
-        }
-        // An error may have ended the previous message.
-        SENT_AHEAD.set(None);
-        Some(WalMessage { sent: start..start })
-    }
-
-    /// Returns the first position that has not been sent.
-    pub fn unsent(&self) -> Lsn {
-        self.sent.end
-    }
-
-    /// Sends the next bytes. They must be durable, end with a record, and not be the message's last ones.
-    pub fn send_ahead(&mut self, wal: &[u8]) {
-        let end = self.unsent() + wal.len() as u64;
-        put_wal(self.unsent(), end, wal);
-        self.sent.end = end;
-        SENT_AHEAD.set(Some(self.sent.clone()));
-        let flush = originals().flush_if_writable;
-        // SAFETY: on the main thread of a walsender. If the connection is broken, its own next flush fails as well.
-        unsafe { guarded(|| flush()) };
-    }
-}
-
-/// Returns the connection's own functions. The first call replaces their table, in this process only.
 fn originals() -> &'static Methods {
-    static ORIGINALS: OnceLock<Methods> = OnceLock::new();
-    ORIGINALS.get_or_init(|| {
-        let address = exported(c"PqCommMethods").expect("libpq.h declares it for extensions");
-        let current = address as *mut *const Methods;
-        // SAFETY: a plain variable of this process, which always points to a table. The new table is never freed.
-        unsafe {
-            let originals = **current;
-            *current = Box::leak(Box::new(Methods {
-                putmessage_noblock: put_rest,
-                ..originals
-            }));
-            originals
-        }
-    })
+    ORIGINALS.get().expect("the table was replaced")
 }
 
-/// Queues a message, without the WAL that was sent ahead of it.
+/// Replaces the table of this process's connection, if it is a writer's walsender. Called after the authentication.
+pub fn register() {
+    // SAFETY: a plain flag of this process.
+    if !unsafe { pg_sys::am_walsender } || shared::state().is_replica() {
+        return;
+    }
+    let address = exported(c"PqCommMethods").expect("libpq.h declares it for extensions");
+    let current = address as *mut *const Methods;
+    // SAFETY: a plain variable of this process, which always points to a table. The new table is never freed.
+    unsafe {
+        let originals = *ORIGINALS.get_or_init(|| **current);
+        *current = Box::leak(Box::new(Methods {
+            putmessage_noblock: put_message,
+            ..originals
+        }));
+    }
+}
+
+/// Whether this process streams WAL as it is, and its messages are held back here.
+pub fn streams_physically() -> bool {
+    // SAFETY: plain variables of this process, and its own entries in shared memory. Only a logical slot has a database.
+    unsafe {
+        let (sender, slot) = (pg_sys::MyWalSnd, pg_sys::MyReplicationSlot);
+        ORIGINALS.get().is_some()
+            && !sender.is_null()
+            && ![WalSndState::WALSNDSTATE_STARTUP, WalSndState::WALSNDSTATE_BACKUP].contains(&(*sender).state)
+            && (slot.is_null() || (*slot).data.database == pg_sys::InvalidOid)
+    }
+}
+
 #[pg_guard]
-unsafe extern "C-unwind" fn put_rest(kind: c_char, message: *const u8, bytes: usize) {
-    if let Some(sent) = SENT_AHEAD.take()
-        && kind == COPY_DATA
+unsafe extern "C-unwind" fn put_message(kind: c_char, message: *const u8, bytes: usize) {
+    if kind == COPY_DATA
+        && streams_physically()
         // SAFETY: the caller's message has this many bytes.
         && let message = unsafe { std::slice::from_raw_parts(message, bytes) }
         && let Some(([WAL_DATA, fields @ ..], wal)) = message.split_first_chunk::<HEADER_BYTES>()
-        && let ([start, server_end, _time], _) = fields.as_chunks()
-        && Lsn(u64::from_be_bytes(*start)) == sent.start
+        && let ([start, _server_end, _time], _) = fields.as_chunks()
     {
-        let rest = &wal[sent.end.bytes_since(sent.start) as usize..];
-        return put_wal(sent.end, Lsn(u64::from_be_bytes(*server_end)), rest);
+        return put_when_durable(Lsn(u64::from_be_bytes(*start)), wal);
     }
     let put = originals().putmessage_noblock;
     // SAFETY: the caller's arguments.
     unsafe { guarded(|| put(kind, message, bytes)) }
+}
+
+/// Sends WAL in parts as they become durable. Raises an error if the rest never will.
+fn put_when_durable(mut start: Lsn, mut wal: &[u8]) {
+    while !wal.is_empty() {
+        let Some(vdl) = wait_until_durable(start + 1) else {
+            report::error(
+                PgSqlErrorCode::ERRCODE_IO_ERROR,
+                format!("could not send the WAL from {start}: it has not reached a write quorum"),
+                |report| report,
+            );
+        };
+        let (durable, rest) = wal.split_at(wal.len().min(vdl.bytes_since(start) as usize));
+        put_wal(start, vdl, durable);
+        (start, wal) = (vdl, rest);
+        let flush = originals().flush_if_writable;
+        // SAFETY: on the main thread of a walsender. If the connection is broken, its own next flush fails as well.
+        unsafe { guarded(|| flush()) };
+    }
 }
 
 fn put_wal(start: Lsn, server_end: Lsn, wal: &[u8]) {

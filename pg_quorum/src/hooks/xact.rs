@@ -26,8 +26,8 @@ use pgrx::pg_sys::{self, SyncCommitLevel, XactEvent};
 
 use super::{databases, sorted_builds};
 use crate::pg::elf::{ElfError, MainProgram};
-use crate::pg::interrupts;
 use crate::pg::patch::Patch;
+use crate::pg::{interrupts, version};
 use crate::reads;
 use crate::shared;
 
@@ -64,13 +64,7 @@ type GetTimeOfDay = unsafe extern "C-unwind" fn(*mut libc::timeval, *mut c_void)
 /// # Errors
 /// The server does not import `gettimeofday`.
 pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
-    let (slots, expected) = program.import_slots("gettimeofday")?;
-    let patch = |slot| Patch {
-        slot,
-        expected,
-        replacement: gettimeofday as GetTimeOfDay as usize,
-    };
-    Ok(slots.into_iter().map(patch).collect())
+    program.replace_import("gettimeofday", gettimeofday as GetTimeOfDay as usize)
 }
 
 unsafe extern "C-unwind" fn gettimeofday(time: *mut libc::timeval, zone: *mut c_void) -> c_int {
@@ -379,7 +373,7 @@ fn call_handler(index: usize) {
     if handler == 0 {
         return;
     }
-    if must_end_later(handler) {
+    if must_end_later(version::signal_handler(SIGNALS[index], handler)) {
         die_later();
         return;
     }

@@ -4,7 +4,9 @@ use std::panic::AssertUnwindSafe;
 
 use pgrx::PgTryBuilder;
 use pgrx::pg_sys::{self, panic::CaughtError};
-use types::{ForkNumber as Fork, RelFileNode, RelFork};
+use types::{ForkNumber as Fork, RelFork};
+
+use super::version;
 
 const _: () = assert!(size_of::<pg_sys::BufferDescPadded>() == 64);
 
@@ -25,22 +27,9 @@ pub fn dirty_pages() -> impl Iterator<Item = (RelFork, u32)> {
         };
         let fork = u8::try_from(tag.forkNum).ok().and_then(Fork::from_number);
         let fork = fork.filter(|_| state & WANTED == WANTED)?;
-        let rel = RelFileNode {
-            spc: tag.rnode.spcNode.to_u32(),
-            db: tag.rnode.dbNode.to_u32(),
-            rel: tag.rnode.relNode.to_u32(),
-        };
+        let rel = version::rel_of_buffer(&tag);
         Some((RelFork { rel, fork }, tag.blockNum))
     })
-}
-
-/// Converts the identifier to PostgreSQL's own type.
-pub fn file_node(rel: RelFileNode) -> pg_sys::RelFileNode {
-    pg_sys::RelFileNode {
-        spcNode: rel.spc.into(),
-        dbNode: rel.db.into(),
-        relNode: rel.rel.into(),
-    }
 }
 
 /// Runs `work`, which may lock and pin buffers, in a process without transactions. An ERROR leaves nothing locked or

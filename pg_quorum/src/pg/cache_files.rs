@@ -13,7 +13,7 @@ use pgrx::pg_sys::{self, ForkNumber};
 use types::{BLOCK_SIZE, ClusterFacts, ForkNumber as Fork, Lsn, RelFileNode, RelFork};
 
 use super::disks::{self, Device, Disk};
-use super::md15::BLOCKS_PER_SEGMENT;
+use super::md::BLOCKS_PER_SEGMENT;
 use super::presence_file::table;
 use super::{clock, config, server, transactions, wal};
 use crate::cache::{self, ChunkKey, Ended, Running, Surroundings, TablespaceSet, Tick, Usage};

@@ -2,7 +2,7 @@
 
 use pgrx::pg_sys;
 
-/// The size of PostgreSQL 15's `ControlFileData` in bytes.
+/// The size of `ControlFileData` in bytes.
 pub const CONTROL_FILE_BYTES: usize = size_of::<pg_sys::ControlFileData>();
 
 /// Replaces the postmaster's copy, from which the startup process takes the state of the cluster. Called in

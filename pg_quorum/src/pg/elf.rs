@@ -9,6 +9,8 @@ use std::ops::Range;
 use goblin::elf::program_header::{PT_GNU_RELRO, PT_PHDR};
 use goblin::elf::{Elf, header, reloc};
 
+use super::patch::Patch;
+
 /// The server's program is not as expected. Any of these errors is a FATAL at the server's start.
 #[derive(Debug, thiserror::Error)]
 pub enum ElfError {
@@ -28,8 +30,8 @@ pub enum ElfError {
     Builtin(u32),
     #[error("the server's import slots for \"{0}\" differ")]
     ImportsDiffer(&'static str),
-    #[error("the storage manager's table was found {0} times in the server's memory instead of once")]
-    TableCount(usize),
+    #[error("{0} was found {1} times in the server's memory instead of once")]
+    TableCount(&'static str, usize),
 }
 
 /// The parsed main program.
@@ -92,26 +94,55 @@ impl MainProgram {
         Ok((slots, target))
     }
 
+    /// The patches that make the program call `replacement` in place of the imported function `name`.
+    ///
+    /// # Errors
+    /// As for [`MainProgram::import_slots`].
+    pub fn replace_import(&self, name: &'static str, replacement: usize) -> Result<Vec<Patch>, ElfError> {
+        let (slots, expected) = self.import_slots(name)?;
+        let patch = |slot| Patch {
+            slot,
+            expected,
+            replacement,
+        };
+        Ok(slots.into_iter().map(patch).collect())
+    }
+
     /// The runtime address of the one place in the protected part that holds `words`.
     ///
     /// # Errors
     /// There is no such place, or more than one.
-    pub fn find_words(&self, words: &[usize]) -> Result<usize, ElfError> {
-        let start = self.relro.start.next_multiple_of(size_of::<usize>());
-        let count = (self.relro.end - start) / size_of::<usize>();
-        // SAFETY: the loader mapped this range of the main program, readable, for the process's life; the
-        // postmaster has one thread and nothing writes to it meanwhile.
-        let memory = unsafe { std::slice::from_raw_parts(start as *const usize, count) };
-        let matches: Vec<usize> = memory
-            .windows(words.len())
-            .enumerate()
-            .filter(|(_, window)| *window == words)
-            .map(|(index, _)| start + index * size_of::<usize>())
-            .collect();
-        match matches[..] {
-            [one] => Ok(one),
-            _ => Err(ElfError::TableCount(matches.len())),
-        }
+    pub fn find_constant(&self, what: &'static str, words: &[usize]) -> Result<usize, ElfError> {
+        // SAFETY: the loader has mapped this part of the main program.
+        unsafe { find_words(self.relro.clone(), what, words) }
+    }
+}
+
+/// The address of the one place in `memory` that holds `words`.
+///
+/// # Errors
+/// There is no such place, or more than one.
+///
+/// # Safety
+/// `memory` must be readable, and the process must have one thread.
+pub unsafe fn find_words(
+    memory: Range<usize>,
+    what: &'static str,
+    words: &[usize],
+) -> Result<usize, ElfError> {
+    let start = memory.start.next_multiple_of(size_of::<usize>());
+    let count = (memory.end - start) / size_of::<usize>();
+    // SAFETY: guaranteed by the caller.
+    let memory = unsafe { std::slice::from_raw_parts(start as *const usize, count) };
+    let matches: Vec<usize> = memory
+        .windows(words.len())
+        .enumerate()
+        .filter(|(_, window)| *window == words)
+        .map(|(index, _)| start + index * size_of::<usize>())
+        .collect();
+    match matches[..] {
+        [one] => Ok(one),
+        _ => Err(ElfError::TableCount(what, matches.len())),
     }
 }
 

@@ -14,6 +14,7 @@ use pgrx::pg_sys;
 
 /// How often the postmaster checks whether it was asked to stop.
 const STOP_POLL: Duration = Duration::from_millis(100);
+const STOP_SIGNALS: [i32; 3] = [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT];
 
 /// The way in which a child ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,6 +53,24 @@ pub fn run_in_child(
     drop(write_end);
     let end = follow(pid, read_end, &mut on_line);
     Ok(end)
+}
+
+/// Runs `work` in the postmaster, and keeps requests to stop pending, so that [`run_in_child`] and [`pause`] see them. The
+/// postmaster's handler may only note them in a variable of its own (`handle_pm_shutdown_request_signal`, postmaster.c 17.12).
+pub fn with_signals_blocked<T>(work: impl FnOnce() -> T) -> T {
+    // SAFETY: signal sets are local, and valid as zeros.
+    let before = unsafe {
+        let (mut blocked, mut before) = std::mem::zeroed::<(libc::sigset_t, libc::sigset_t)>();
+        for signal in STOP_SIGNALS {
+            libc::sigaddset(&raw mut blocked, signal);
+        }
+        libc::sigprocmask(libc::SIG_BLOCK, &raw const blocked, &raw mut before);
+        before
+    };
+    let outcome = work();
+    // SAFETY: the mask that the process had.
+    unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut()) };
+    outcome
 }
 
 /// Sleeps for `duration` in the postmaster. Returns false as soon as it has been asked to stop.
@@ -202,15 +221,14 @@ fn readable(descriptor: RawFd, timeout: Duration) -> bool {
     ready > 0
 }
 
-/// Whether the postmaster has been asked to stop. Checks for pending signals, because the postmaster blocks its signals
-/// outside its main loop.
+/// Whether the postmaster has been asked to stop. Checks for pending signals, see [`with_signals_blocked`].
 fn stop_requested() -> bool {
     // SAFETY: plain signal set operations on local memory.
     unsafe {
         let mut pending: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut pending);
         libc::sigpending(&raw mut pending);
-        [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT]
+        STOP_SIGNALS
             .iter()
             .any(|signal| libc::sigismember(&raw const pending, *signal) == 1)
     }

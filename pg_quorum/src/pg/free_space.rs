@@ -18,8 +18,9 @@ use std::time::{Duration, Instant};
 use pgrx::pg_sys::{self, BufferGetPage, ForkNumber};
 use types::{BLOCK_SIZE, ForkNumber as Fork, RelFork};
 
-use super::buffers::{dirty_pages, file_node, without_transaction};
+use super::buffers::{dirty_pages, without_transaction};
 use super::presence_file::table;
+use super::version::{self, file_node};
 use super::{interrupts, wal};
 use crate::shared;
 
@@ -79,7 +80,7 @@ pub fn log_as_it_is(fork: RelFork, block: u32) -> Result<(), String> {
     }
     // SAFETY: closes what this process has opened. No invalidation reaches this process, so a file that it held open
     // could belong to another relation by the next call.
-    unsafe { pg_sys::smgrcloseall() }
+    unsafe { version::close_all_storage() }
     if outcome? {
         shared::add(&shared::state().counters.free_space_pages_logged, 1);
     }
@@ -110,11 +111,11 @@ unsafe fn log_page(fork: RelFork, block: u32) -> bool {
 ///
 /// # Safety
 /// As for [`log_page`].
-unsafe fn read_page(rnode: pg_sys::RelFileNode, fork: RelFork, block: u32, page: &mut PageCopy) -> bool {
+unsafe fn read_page(rnode: version::FileNode, fork: RelFork, block: u32, page: &mut PageCopy) -> bool {
     let number = ForkNumber::FSM_FORKNUM;
     // SAFETY: as in `log_page`; the lock and the pin are released below.
     unsafe {
-        let reln = pg_sys::smgropen(rnode, pg_sys::InvalidBackendId);
+        let reln = pg_sys::smgropen(rnode, version::NO_PROCESS);
         let exists = pg_sys::smgrexists(reln, number) && block < pg_sys::smgrnblocks(reln, number);
         if !exists || pg_sys::smgrexists(reln, ForkNumber::INIT_FORKNUM) {
             table().note_logged(fork, block);

@@ -9,6 +9,8 @@ use std::panic::AssertUnwindSafe;
 use pgrx::PgTryBuilder;
 use pgrx::pg_sys::{self, panic::CaughtError};
 
+use super::version::{self, ListLink};
+
 /// Returns the server's description of the first struct that differs. Called in `shmem_startup_hook`, when all of them
 /// have been created.
 pub fn find_difference() -> Option<String> {
@@ -25,11 +27,13 @@ pub fn find_difference() -> Option<String> {
             c"Buffer Descriptors",
             many(buffers, size_of::<pg_sys::BufferDescPadded>()),
         ),
+        (c"Wal Receiver Ctl", size_of::<pg_sys::WalRcvData>()),
         (c"Proc Header", size_of::<pg_sys::PROC_HDR>()),
         (c"Control File", size_of::<pg_sys::ControlFileData>()),
     ];
     let different = structs
         .into_iter()
+        .chain(version::SHARED_STRUCTS.iter().copied())
         .find_map(|(name, bytes)| difference(name, bytes));
     different
         .or_else(|| (!has_known_processes()).then(|| "The size of \"PGPROC\" is not as expected.".to_owned()))
@@ -55,13 +59,13 @@ fn difference(name: &std::ffi::CStr, bytes: usize) -> Option<String> {
     .execute()
 }
 
-/// Whether `PGPROC` has the expected size. The array of `PGPROC`s has no name, but `InitProcGlobal` (proc.c, 15.18) has
-/// numbered its elements.
+/// Whether `PGPROC` has the expected size. Its array has no entry of its own, but `InitProcGlobal` (proc.c, 15.18) has given each
+/// element an empty list, which points to itself.
 fn has_known_processes() -> bool {
-    // SAFETY: the array exists, with more than two elements (auxiliary processes), and no other process is running.
-    let numbers = unsafe {
-        let processes = (*pg_sys::ProcGlobal).allProcs;
-        [0, 1, 2].map(|index| (*processes.add(index)).pgprocno)
-    };
-    numbers == [0, 1, 2]
+    // SAFETY: the array exists, with more than three elements (auxiliary processes), and no other process is running.
+    (0..3).all(|index| unsafe {
+        let process = (*pg_sys::ProcGlobal).allProcs.add(index);
+        let list = (&raw mut (*process).myProcLocks).cast::<ListLink>();
+        (*list).next == list
+    })
 }

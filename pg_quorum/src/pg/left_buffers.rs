@@ -4,12 +4,11 @@ use std::ffi::c_int;
 use std::sync::OnceLock;
 
 use pgrx::{pg_guard, pg_sys};
-use types::{ForkNumber, RelFileNode, RelFork};
+use types::{ForkNumber, RelFork};
 
+use super::version::{self, LOCKED_EXCLUSIVELY};
 use crate::shared::Page;
 
-/// `LW_VAL_EXCLUSIVE` (lwlock.c 15.18).
-const LOCKED_EXCLUSIVELY: u32 = 1 << 24;
 /// The highest usage count of a buffer.
 pub const MAX_USAGE: usize = pg_sys::BM_MAX_USAGE_COUNT as usize;
 
@@ -80,11 +79,7 @@ impl LeftBuffers {
     /// Copies a buffer's page. `None` as for [`LeftBuffers::usage`], and for a page that has not been initialized.
     pub fn copy(&self, index: usize) -> Option<LeftPage> {
         let tag = self.descriptor(index).tag;
-        let rel = RelFileNode {
-            spc: tag.rnode.spcNode.to_u32(),
-            db: tag.rnode.dbNode.to_u32(),
-            rel: tag.rnode.relNode.to_u32(),
-        };
+        let rel = version::rel_of_buffer(&tag);
         let mut page = LeftPage {
             usage: self.usage(index)?,
             // SAFETY: each descriptor has a block, and no process is left that could change it.

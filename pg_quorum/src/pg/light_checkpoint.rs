@@ -5,11 +5,13 @@
 //! This server never starts from its own log, and does not take notice of these records: `pg_control`, the removal of
 //! old WAL and the cache's kept pages depend on ordinary checkpoints only.
 
-use pgrx::pg_sys::{self, LWLockMode, VariableCacheData};
+use pgrx::pg_sys::{self, LWLockMode};
 use types::Lsn;
 use wal::{Checkpoint, Rmgr};
 
-/// Indexes in the main array of locks (`lwlocknames.txt`, 15.18).
+use super::version;
+
+/// Indexes in the main array of locks (`lwlocknames.txt` 15.18, `lwlocklist.h` 17.12 and 18.6).
 const OID_GEN_LOCK: usize = 2;
 const XID_GEN_LOCK: usize = 3;
 const COMMIT_TS_LOCK: usize = 39;
@@ -33,7 +35,7 @@ pub fn log() -> Lsn {
         pg_sys::LogStandbySnapshot();
         pg_sys::XLogBeginInsert();
         pg_sys::XLogSetRecordFlags(pg_sys::XLOG_MARK_UNIMPORTANT as u8);
-        pg_sys::XLogRegisterData(body.as_mut_ptr().cast(), body.len() as i32);
+        pg_sys::XLogRegisterData(body.as_mut_ptr().cast(), body.len() as _);
         Lsn(pg_sys::XLogInsert(
             Rmgr::Xlog as u8,
             pg_sys::XLOG_CHECKPOINT_ONLINE as u8,
@@ -44,22 +46,20 @@ pub fn log() -> Lsn {
 /// Determines the redo point. The oldest transaction must be determined before it.
 fn begin() -> Checkpoint {
     // SAFETY: on the main thread; these functions read shared memory under their own locks.
-    let (oldest_active_xid, redo, timeline) = unsafe {
+    let (oldest_active_xid, timeline) = unsafe {
         (
             pg_sys::GetOldestActiveTransactionId(),
-            pg_sys::GetXLogInsertRecPtr(),
             pg_sys::GetWALInsertionTimeLine(),
         )
     };
     Checkpoint {
-        redo: Lsn(redo),
         timeline,
         previous_timeline: timeline,
         // SAFETY: a plain variable. The extension holds it at `off`.
         full_page_writes: unsafe { pg_sys::fullPageWrites },
         time: pgdata::unix_time(),
         oldest_active_xid: oldest_active_xid.into_inner(),
-        ..Checkpoint::default()
+        ..version::begin_checkpoint()
     }
 }
 
@@ -95,13 +95,13 @@ fn read_counters(checkpoint: &mut Checkpoint) {
 }
 
 /// Reads the server's counters under the lock that protects some of them.
-fn with_variables(lock: usize, read: impl FnOnce(&VariableCacheData)) {
+fn with_variables(lock: usize, read: impl FnOnce(&version::Counters)) {
     // SAFETY: both are set in every process that is attached to shared memory. `read` raises no error, and looks only at
     // what the lock protects.
     unsafe {
         let lock = &raw mut (*pg_sys::MainLWLockArray.add(lock)).lock;
         pg_sys::LWLockAcquire(lock, LWLockMode::LW_SHARED);
-        read(&*pg_sys::ShmemVariableCache);
+        read(&*version::counters());
         pg_sys::LWLockRelease(lock);
     }
 }

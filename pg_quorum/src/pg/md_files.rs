@@ -1,16 +1,17 @@
 //! The files of relations, as `md.c` reads and writes them.
 
-use std::ffi::c_char;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use pgrx::pg_sys::panic::CaughtError;
-use pgrx::pg_sys::{self, BlockNumber, ForkNumber, RelFileNodeBackend, SMgrRelation};
+use pgrx::pg_sys::{self, BlockNumber, ForkNumber, SMgrRelation};
 use pgrx::{PgSqlErrorCode, PgTryBuilder};
-use types::{BLOCK_SIZE, ForkNumber as Fork, RelFileNode, RelFork};
+use smallvec::SmallVec;
+use types::{BLOCK_SIZE, ForkNumber as Fork, RelFork};
 
-use super::md15::{BLOCKS_PER_SEGMENT, md};
+use super::md::{self, BLOCKS_PER_SEGMENT};
 use super::presence_file::table;
+use super::version::{self, FileNodeBackend};
 use super::{cache_files, report};
 use crate::cache::{ChunkHold, ChunkKey};
 use crate::shared::{MAX_BLOCKS_PER_REQUEST, Page};
@@ -29,27 +30,36 @@ impl Target {
     /// The target for a fork, or `None` for a temporary relation, which exists only locally.
     pub fn of(reln: SMgrRelation, number: ForkNumber::Type) -> Option<Target> {
         // SAFETY: smgr.c passes a live SMgrRelation to every function of the table.
-        let rnode = unsafe { (*reln).smgr_rnode };
+        let rnode = version::node_of_storage(unsafe { &*reln });
         let fork = shared_fork(rnode, number)?;
         Some(Target { reln, number, fork })
     }
 
     pub fn nblocks(self) -> BlockNumber {
         // SAFETY: the relation that smgr.c passed; an ERROR becomes an unwinding panic here.
-        unsafe { guarded(|| (md().nblocks)(self.reln, self.number)) }
+        unsafe { guarded(|| md::mdnblocks(self.reln, self.number)) }
     }
 
-    pub fn read(self, block: BlockNumber, page: &mut Page) {
-        // SAFETY: as `nblocks`; md.c fills the page.
-        unsafe { guarded(|| (md().read)(self.reln, self.number, block, page.as_mut_ptr().cast())) }
+    /// Reads consecutive blocks of one chunk.
+    pub fn read(self, first: BlockNumber, pages: &mut [&mut Page]) {
+        // SAFETY: as `nblocks`; md.c fills the pages.
+        unsafe { guarded(|| version::read_files(self.reln, self.number, first, pages)) }
     }
 
-    /// Writes a page without asking for a sync. Returns false if the disk is full.
-    pub fn write_if_room(self, block: BlockNumber, page: &mut Page) -> bool {
-        let buffer: *mut c_char = page.as_mut_ptr().cast();
-        // SAFETY: as `nblocks`; md.c only reads the page.
-        let write = || unsafe { guarded(|| (md().write)(self.reln, self.number, block, buffer, true)) };
-        disk_full_error(write).is_none()
+    /// Writes consecutive blocks of one chunk, without asking for a sync.
+    ///
+    /// # Safety
+    /// The pages must be readable.
+    pub unsafe fn write(self, first: BlockNumber, pages: &[*const Page]) {
+        // SAFETY: as `nblocks`; md.c only reads the pages.
+        unsafe { guarded(|| version::write_files(self.reln, self.number, first, pages)) }
+    }
+
+    /// Like [`Target::write`], but returns false if the disk is full.
+    pub fn write_if_room(self, first: BlockNumber, pages: &[Page]) -> bool {
+        let pages: SmallVec<[_; MAX_BLOCKS_PER_REQUEST]> = pages.iter().map(std::ptr::from_ref).collect();
+        // SAFETY: the pointers come from references.
+        disk_full_error(|| unsafe { self.write(first, &pages) }).is_none()
     }
 
     pub fn hold(self, block: BlockNumber) -> ChunkHold {
@@ -100,23 +110,19 @@ impl Target {
             return true;
         }
         // SAFETY: as `nblocks`. mdexists closes and opens the init fork, which nothing reads in the meantime.
-        unsafe { guarded(|| (md().exists)(self.reln, ForkNumber::INIT_FORKNUM)) }
+        unsafe { guarded(|| md::mdexists(self.reln, ForkNumber::INIT_FORKNUM)) }
     }
 }
 
 /// The fork, if its pages are shared between sessions: not of a temporary relation.
-pub fn shared_fork(rnode: RelFileNodeBackend, number: ForkNumber::Type) -> Option<RelFork> {
+pub fn shared_fork(rnode: FileNodeBackend, number: ForkNumber::Type) -> Option<RelFork> {
     let fork = u8::try_from(number).ok().and_then(Fork::from_number)?;
-    let is_temporary = rnode.backend != pg_sys::InvalidBackendId;
+    let is_temporary = rnode.backend != version::NO_PROCESS;
     if is_temporary {
         return None;
     }
     Some(RelFork {
-        rel: RelFileNode {
-            spc: rnode.node.spcNode.to_u32(),
-            db: rnode.node.dbNode.to_u32(),
-            rel: rnode.node.relNode.to_u32(),
-        },
+        rel: version::rel_of_backend(rnode),
         fork,
     })
 }

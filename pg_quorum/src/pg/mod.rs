@@ -1,4 +1,7 @@
 //! Calls into PostgreSQL and the kernel. Each file is a thin wrapper with a safe face.
+//!
+//! [`version`] is the module of the major version that the library is built for. All of these modules have the same items, and
+//! no other code depends on the version. `since17` has what 17 and 18 have in common.
 #![allow(unsafe_code)] // calls into PostgreSQL and the C library
 
 pub mod buffers;
@@ -17,7 +20,7 @@ pub mod layouts;
 pub mod left_buffers;
 pub mod light_checkpoint;
 pub mod listeners;
-pub mod md15;
+pub mod md;
 pub mod md_files;
 pub mod nodes;
 pub mod patch;
@@ -37,5 +40,19 @@ pub mod wait_event;
 pub mod wal;
 pub mod worker;
 
-/// The major version that this library is built for.
-pub const MAJOR: types::PgMajor = types::PgMajor::V15;
+#[cfg(any(feature = "pg17", feature = "pg18"))]
+mod since17;
+#[cfg(feature = "pg15")]
+pub mod v15;
+#[cfg(feature = "pg17")]
+pub mod v17;
+#[cfg(feature = "pg18")]
+pub mod v18;
+
+#[cfg(feature = "pg15")]
+pub use v15 as version;
+#[cfg(feature = "pg17")]
+pub use v17 as version;
+#[cfg(feature = "pg18")]
+pub use v18 as version;
+pub use version::MAJOR;

@@ -28,13 +28,7 @@ type Prctl = unsafe extern "C" fn(c_int, c_ulong) -> c_int;
 /// # Errors
 /// The server does not import `prctl`.
 pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
-    let (slots, expected) = program.import_slots("prctl")?;
-    let patch = |slot| Patch {
-        slot,
-        expected,
-        replacement: prctl as Prctl as usize,
-    };
-    Ok(slots.into_iter().map(patch).collect())
+    program.replace_import("prctl", prctl as Prctl as usize)
 }
 
 unsafe extern "C" fn prctl(option: c_int, argument: c_ulong) -> c_int {

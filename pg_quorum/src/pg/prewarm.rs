@@ -7,7 +7,7 @@ use pgrx::pg_sys::{self, ForkNumber, Oid};
 use types::{BLOCK_SIZE, RelFileNode};
 
 use super::cache_files::{self, Presence};
-use super::{interrupts, report};
+use super::{interrupts, report, version};
 use crate::shared;
 
 /// A relation that is open and locked against being dropped, until [`OpenRelation::close`] or the end of the
@@ -20,7 +20,7 @@ impl OpenRelation {
         // SAFETY: on the main thread, in a transaction; errors are raised.
         unsafe {
             let relation = pg_sys::relation_open(oid, pg_sys::AccessShareLock as pg_sys::LOCKMODE);
-            let allowed = pg_sys::pg_class_aclcheck(oid, pg_sys::GetUserId(), pg_sys::ACL_SELECT);
+            let allowed = pg_sys::pg_class_aclcheck(oid, pg_sys::GetUserId(), pg_sys::ACL_SELECT as _);
             if allowed != pg_sys::AclResult::ACLCHECK_OK {
                 let kind = pg_sys::get_relkind_objtype(pg_sys::get_rel_relkind(oid));
                 pg_sys::aclcheck_error(allowed, kind, pg_sys::get_rel_name(oid));
@@ -29,33 +29,22 @@ impl OpenRelation {
         }
     }
 
-    /// The relation's storage. Raises an error if it has none.
+    /// The relation's storage, valid until interrupts are processed. Raises an error if it has none.
     fn storage(&self) -> pg_sys::SMgrRelation {
-        // SAFETY: an open relation; `RelationGetSmgr` (rel.h 15.18).
-        unsafe {
-            if (*self.0).rd_node.relNode == Oid::INVALID {
-                report::error(
-                    PgSqlErrorCode::ERRCODE_WRONG_OBJECT_TYPE,
-                    "this relation has no storage",
-                    |report| report,
-                );
-            }
-            if (*self.0).rd_smgr.is_null() {
-                let storage = pg_sys::smgropen((*self.0).rd_node, (*self.0).rd_backend);
-                pg_sys::smgrsetowner(&raw mut (*self.0).rd_smgr, storage);
-            }
-            (*self.0).rd_smgr
+        if self.file_node().rel == 0 {
+            report::error(
+                PgSqlErrorCode::ERRCODE_WRONG_OBJECT_TYPE,
+                "this relation has no storage",
+                |report| report,
+            );
         }
+        // SAFETY: an open relation, in a transaction.
+        unsafe { pg_sys::smgropen(version::file_node(self.file_node()), (*self.0).rd_backend) }
     }
 
     fn file_node(&self) -> RelFileNode {
         // SAFETY: an open relation.
-        let node = unsafe { (*self.0).rd_node };
-        RelFileNode {
-            spc: node.spcNode.to_u32(),
-            db: node.dbNode.to_u32(),
-            rel: node.relNode.to_u32(),
-        }
+        version::rel_of_relation(unsafe { &*self.0 })
     }
 
     fn close(self) {

@@ -6,8 +6,8 @@ use pgrx::pg_sys::{self, DecodedBkpBlock, XLogReaderState};
 use types::{ForkNumber, Lsn, PageKey, RelFileNode, RelFork};
 use wal::{BlockImage, BlockRef, Page, Record, RedoContext, RedoError, Rmgr};
 
-use super::buffers::file_node;
 use super::md_files;
+use super::version::{self, file_node};
 
 /// Returns the record that the reader has decoded last. Images of pages are without their bytes. `None` for an extension's
 /// record, which no attached server has.
@@ -76,11 +76,7 @@ unsafe fn reference<'a>(id: u8, block: &DecodedBkpBlock) -> Option<BlockRef<'a>>
     let fork = u8::try_from(block.forknum)
         .ok()
         .and_then(ForkNumber::from_number)?;
-    let rel = RelFileNode {
-        spc: block.rnode.spcNode.to_u32(),
-        db: block.rnode.dbNode.to_u32(),
-        rel: block.rnode.relNode.to_u32(),
-    };
+    let rel = version::rel_of_block(block);
     let image = BlockImage {
         bytes: &[],
         hole_offset: block.hole_offset,
@@ -179,7 +175,7 @@ pub fn extend_to(fork: RelFork, block: u32) {
         *known = block + 1;
         if fork.fork == ForkNumber::VisibilityMap {
             // Other processes remember the map's length (`vm_readbuf`, visibilitymap.c 15.18).
-            pg_sys::CacheInvalidateSmgr((*relation).smgr_rnode);
+            pg_sys::CacheInvalidateSmgr(version::node_of_storage(&*relation));
         }
     }
 }
@@ -188,7 +184,7 @@ pub fn extend_to(fork: RelFork, block: u32) {
 pub fn drop_buffers(fork: RelFork) {
     let (mut number, mut first_block) = (fork.fork as pg_sys::ForkNumber::Type, 0);
     // SAFETY: on the main thread of the startup process, which has no pins between two records.
-    unsafe { pg_sys::DropRelFileNodeBuffers(open(fork.rel), &raw mut number, 1, &raw mut first_block) }
+    unsafe { version::drop_buffers(open(fork.rel), &raw mut number, 1, &raw mut first_block) }
 }
 
 /// Makes snapshots include every transaction that has committed. Must be called before the server accepts sessions.
@@ -200,7 +196,7 @@ pub fn show_all_commits() {
     // SAFETY: only the startup process changes these counters, and no process takes a snapshot yet. The commit log has a
     // page for each transaction that the log has mentioned.
     unsafe {
-        let counters = pg_sys::ShmemVariableCache;
+        let counters = version::counters();
         if pg_sys::standbyState < pg_sys::HotStandbyState::STANDBY_SNAPSHOT_PENDING {
             return;
         }
@@ -221,12 +217,13 @@ pub fn is_snapshot_incomplete() -> bool {
     unsafe { pg_sys::standbyState == pg_sys::HotStandbyState::STANDBY_SNAPSHOT_PENDING }
 }
 
-/// Cancels the queries whose snapshots are too old for a record, see [`wal::conflict_horizon`].
-pub fn resolve_conflict(horizon: u32, rel: RelFileNode) {
+/// Cancels the queries whose snapshots are too old for a record, see [`wal::conflict_horizon`]. If the relation is a
+/// catalog, also invalidates the logical slots that are too old.
+pub fn resolve_conflict(horizon: u32, is_catalog: bool, rel: RelFileNode) {
     // SAFETY: on the main thread of the startup process, as redo calls it. `InHotStandby` (xlogutils.h 15.18).
     unsafe {
         if pg_sys::standbyState >= pg_sys::HotStandbyState::STANDBY_SNAPSHOT_PENDING {
-            pg_sys::ResolveRecoveryConflictWithSnapshot(horizon.into(), file_node(rel));
+            version::resolve_conflict(horizon.into(), is_catalog, file_node(rel));
         }
     }
 }
@@ -235,5 +232,5 @@ pub fn resolve_conflict(horizon: u32, rel: RelFileNode) {
 /// Must be called on the main thread.
 unsafe fn open(rel: RelFileNode) -> pg_sys::SMgrRelation {
     // SAFETY: guaranteed by the caller.
-    unsafe { pg_sys::smgropen(file_node(rel), pg_sys::InvalidBackendId) }
+    unsafe { pg_sys::smgropen(file_node(rel), version::NO_PROCESS) }
 }

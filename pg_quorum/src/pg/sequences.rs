@@ -10,14 +10,15 @@ use std::collections::BTreeSet;
 use pgrx::pg_sys::{self, ForkNumber};
 use types::{BLOCK_SIZE, ForkNumber as Fork, Lsn, RelFileNode};
 
-use super::buffers::{dirty_pages, file_node, without_transaction};
+use super::buffers::{dirty_pages, without_transaction};
 use super::presence_file::table;
+use super::version::{self, file_node};
 use crate::cache::{SEQUENCE_MAGIC, SEQUENCE_SPECIAL_BYTES};
 
 /// `XLOG_SEQ_LOG`.
 const XLOG_SEQ_LOG: u8 = 0;
 
-const _: () = assert!(size_of::<pg_sys::RelFileNode>() == 12);
+const _: () = assert!(size_of::<version::FileNode>() == 12);
 
 /// The offsets of a sequence's only tuple, and of its parts, on the page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -88,7 +89,7 @@ unsafe fn log_page(rel: RelFileNode) -> bool {
     // between the two changes of the critical-section count raises an error, because the record's memory was reserved
     // when the process started.
     unsafe {
-        let reln = pg_sys::smgropen(rnode, pg_sys::InvalidBackendId);
+        let reln = pg_sys::smgropen(rnode, version::NO_PROCESS);
         let exists = pg_sys::smgrexists(reln, ForkNumber::MAIN_FORKNUM)
             && pg_sys::smgrnblocks(reln, ForkNumber::MAIN_FORKNUM) == 1;
         if !exists || pg_sys::smgrexists(reln, ForkNumber::INIT_FORKNUM) {
@@ -108,9 +109,9 @@ unsafe fn log_page(rel: RelFileNode) -> bool {
             pg_sys::XLogBeginInsert();
             pg_sys::XLogRegisterBuffer(0, buffer, pg_sys::REGBUF_WILL_INIT as u8);
             let mut header = rnode;
-            pg_sys::XLogRegisterData((&raw mut header).cast(), size_of_val(&header) as i32);
+            pg_sys::XLogRegisterData((&raw mut header).cast(), size_of_val(&header) as _);
             let tuple = page[sequence.tuple_at..].as_mut_ptr().cast();
-            pg_sys::XLogRegisterData(tuple, sequence.tuple_bytes as i32);
+            pg_sys::XLogRegisterData(tuple, sequence.tuple_bytes as _);
             let end = pg_sys::XLogInsert(pg_sys::RmgrIds::RM_SEQ_ID as u8, XLOG_SEQ_LOG);
             set_lsn(page, Lsn(end));
             pg_sys::CritSectionCount -= 1;

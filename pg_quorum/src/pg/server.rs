@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use pgrx::pg_sys;
 use types::Lsn;
 
-use super::transactions;
+use super::{transactions, version};
 
 /// End of the WAL that has been written to segment files (`GetXLogWriteRecPtr`); zero before the startup
 /// process has found the end of the log.
@@ -61,7 +61,7 @@ impl Sessions {
                 pg_sys::SendProcSignal(
                     *pid,
                     pg_sys::ProcSignalReason::PROCSIG_WALSND_INIT_STOPPING,
-                    pg_sys::InvalidBackendId,
+                    version::NO_PROCESS,
                 );
             }
         }

@@ -4,6 +4,8 @@ use std::ffi::c_int;
 
 use pgrx::pg_sys;
 
+use super::version;
+
 /// The signal that requests a check. It is a real-time signal, because PostgreSQL uses none of those.
 pub fn number() -> c_int {
     libc::SIGRTMIN() + 5
@@ -20,7 +22,7 @@ pub fn send_to_transactions() -> u32 {
         for index in 0..(*pg_sys::ProcGlobal).allProcCount as usize {
             let process = processes.add(index);
             let pid = (&raw const (*process).pid).read_volatile();
-            let is_in_transaction = (&raw const (*process).lxid).read_volatile() != 0;
+            let is_in_transaction = version::local_xid(process) != 0;
             let is_waiting = (&raw const (*process).wait_event_info).read_volatile() != 0;
             if pid != 0 && is_in_transaction && !is_waiting {
                 libc::kill(pid, number());

@@ -3,13 +3,12 @@
 use pgrx::pg_sys;
 use types::Lsn;
 
-/// The index of `SyncRepLock` in the main array (lwlocknames.txt, PostgreSQL 15).
+use super::version::ListLink;
+
+/// The index of `SyncRepLock` in the main array (lwlocknames.txt 15.18, lwlocklist.h 17.12 and 18.6).
 const SYNC_REP_LOCK: usize = 32;
 /// `SYNC_REP_WAIT_COMPLETE` (syncrep.h).
 const WAIT_COMPLETE: i32 = 2;
-
-const _: () = assert!(size_of::<pg_sys::WalSndCtlData>() == 80);
-const _: () = assert!(std::mem::offset_of!(pg_sys::WalSndCtlData, lsn) == 48);
 
 /// Advances the queues of all three modes to `vdl` and wakes every session whose commit is below it, in LSN order
 /// (`SyncRepReleaseWaiters` and `SyncRepWakeQueue`). Called on the link worker's main thread, or by a process that
@@ -25,7 +24,7 @@ pub fn release_waiters(vdl: Lsn) -> usize {
         for mode in 0..3 {
             if (*control).lsn[mode] < vdl.0 {
                 (*control).lsn[mode] = vdl.0;
-                woken += wake_queue(&raw mut (*control).SyncRepQueue[mode], vdl);
+                woken += wake_queue((&raw mut (*control).SyncRepQueue[mode]).cast::<ListLink>(), vdl);
             }
         }
         pg_sys::LWLockRelease(lock);
@@ -44,7 +43,7 @@ pub fn terminate_waiters() -> usize {
         let control = pg_sys::WalSndCtl;
         let mut waiting = 0;
         for mode in 0..3 {
-            let queue = &raw mut (*control).SyncRepQueue[mode];
+            let queue = (&raw mut (*control).SyncRepQueue[mode]).cast::<ListLink>();
             let mut element = (*queue).next;
             while element != queue && !element.is_null() {
                 let process = element.byte_sub(links).cast::<pg_sys::PGPROC>();
@@ -60,11 +59,11 @@ pub fn terminate_waiters() -> usize {
 
 /// # Safety
 /// `queue` must be one of the SyncRep queues, and the caller must hold SyncRepLock exclusively.
-unsafe fn wake_queue(queue: *mut pg_sys::SHM_QUEUE, vdl: Lsn) -> usize {
+unsafe fn wake_queue(queue: *mut ListLink, vdl: Lsn) -> usize {
     let links = std::mem::offset_of!(pg_sys::PGPROC, syncRepLinks);
     let mut woken = 0;
     // SAFETY: the queue is circular, its elements are PGPROCs linked by syncRepLinks, and the lock keeps it unchanged.
-    // This does what SHMQueueDelete (shmqueue.c) does: the neighbors are joined, and the element's links are null.
+    // As in `SyncRepWakeQueue`, the neighbors are joined, and the element's links are null.
     unsafe {
         loop {
             let element = (*queue).next;

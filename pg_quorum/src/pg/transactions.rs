@@ -2,6 +2,8 @@
 
 use pgrx::pg_sys;
 
+use super::version;
+
 /// A transaction of a backend, with or without a transaction ID, as seen from outside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalTransaction {
@@ -14,7 +16,7 @@ pub struct LocalTransaction {
 pub fn next_xid() -> u64 {
     // SAFETY: shared memory that lives as long as the process is attached; an aligned word of 8 bytes. A backend's own
     // ID has been counted before it changes any page.
-    unsafe { std::ptr::read_volatile(&raw const (*pg_sys::ShmemVariableCache).nextXid.value) }
+    unsafe { std::ptr::read_volatile(&raw const (*version::counters()).nextXid.value) }
 }
 
 /// The lowest top-level transaction ID that a process has, 64 bits, or [`next_xid`] if no process has one. Prepared
@@ -101,10 +103,9 @@ fn processes() -> impl Iterator<Item = Process> {
             Process {
                 // `pid` itself stays when a process ends (`ProcKill`, proc.c 15.18).
                 pid: std::ptr::read_volatile(&raw const (*process).procLatch.owner_pid),
-                has_session: std::ptr::read_volatile(&raw const (*process).backendId)
-                    != pg_sys::InvalidBackendId,
+                has_session: version::has_session(process),
                 xid: std::ptr::read_volatile(&raw const (*process).xid).into_inner(),
-                lxid: std::ptr::read_volatile(&raw const (*process).lxid),
+                lxid: version::local_xid(process),
             }
         }
     })

@@ -1,7 +1,6 @@
 //! The wait events that `pg_stat_activity` shows for a process (`pgstat_report_wait_start`, `wait_event.h` 15.18).
 //!
-//! In PostgreSQL 15, extensions have no wait events of their own. These are the built-in events for waits of the same
-//! kind.
+//! These are the built-in events for waits of the same kind, so monitoring is the same as for a stock server.
 
 use pgrx::pg_sys;
 
@@ -50,7 +49,8 @@ pub fn is_in_control_file_sync() -> bool {
     shown() == pg_sys::WaitEventIO::WAIT_EVENT_CONTROL_FILE_SYNC_UPDATE
 }
 
-fn shown() -> u32 {
+/// The event that this process shows.
+pub fn shown() -> u32 {
     // SAFETY: as in `replace`.
     unsafe { pg_sys::my_wait_event_info.read_volatile() }
 }

@@ -1,6 +1,5 @@
 //! PostgreSQL's background workers for the link, for free space maps and for the local page cache.
 
-use std::ffi::c_void;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use pgrx::PgSqlErrorCode;
 use pgrx::bgworkers::{BackgroundWorker, BackgroundWorkerBuilder, BgWorkerStartTime};
 use pgrx::pg_sys;
 
-use super::{config, elf, report, server};
+use super::{config, elf, report, server, version};
 use crate::shared::{self, SharedState};
 
 /// The number of workers without which the server does not start: the link worker and the worker for free space maps.
@@ -83,17 +82,12 @@ fn registered() -> usize {
     let Ok(list) = elf::exported(c"BackgroundWorkerList") else {
         return 0;
     };
-    // SAFETY: the postmaster's own list, an `slist_head`: its nodes are linked by their first word, and the last one's
-    // is null. Only this thread changes it.
-    unsafe {
-        let mut node = *(list as *const *const *const c_void);
-        let mut count = 0;
-        while !node.is_null() {
-            node = (*node).cast();
-            count += 1;
-        }
-        count
-    }
+    let next = |node: &usize| {
+        // SAFETY: the head or an element of the postmaster's own list. Only this thread changes it.
+        let next = unsafe { ((node + version::NEXT_WORKER_AT) as *const usize).read() };
+        (next != 0 && next != list).then_some(next)
+    };
+    std::iter::successors(next(&list), next).count()
 }
 
 /// A latch in shared memory by which other processes wake a worker. All zeros if there is no worker.
@@ -164,8 +158,8 @@ pub fn start_signals(wake: &impl AsRawFd) {
     shared::state().set_default_worker_handler(handler_of(libc::SIGTERM));
     // SAFETY: the handlers are async-signal-safe: they set flags and write to a descriptor.
     unsafe {
-        pg_sys::pqsignal(libc::SIGTERM, Some(on_stop));
-        pg_sys::pqsignal(libc::SIGHUP, Some(on_reload));
+        version::set_signal_handler(libc::SIGTERM, Some(on_stop));
+        version::set_signal_handler(libc::SIGHUP, Some(on_reload));
         pg_sys::BackgroundWorkerUnblockSignals();
     }
 }
@@ -176,7 +170,7 @@ fn handler_of(signal: i32) -> usize {
     unsafe {
         let mut action = std::mem::zeroed::<libc::sigaction>();
         libc::sigaction(signal, std::ptr::null(), &raw mut action);
-        action.sa_sigaction
+        version::signal_handler(signal, action.sa_sigaction)
     }
 }
 

@@ -8,7 +8,7 @@ use types::{ForkNumber as Fork, RelFork};
 
 use super::kept_pages;
 use super::read_ahead::{self, Blocks, InFlight, Wanted};
-use crate::cache::{SeenChunk, Stamp, Surroundings, Tick};
+use crate::cache::{ChunkHold, SeenChunk, Stamp, Surroundings, Tick};
 use crate::link;
 use crate::pg::cache_files::Server;
 use crate::pg::md_files::{Target, page_buffer};
@@ -17,48 +17,68 @@ use crate::pg::wait_event::WaitEvent;
 use crate::pg::{cache_files, clock, interrupts, report};
 use crate::shared::{self, FetchError, Page, Ticket};
 
-/// Reads `block` into `page`. Raises an ERROR if it cannot be had.
-pub fn read(target: Target, block: u32, page: &mut Page) {
-    read_ahead::before_read(target.fork, block);
-    loop {
-        let held = target.hold(block);
-        if held.is_present(block) {
-            target.read(block, page);
-            if !held.is_as_written(block, Stamp::of_page(target.fork.fork, page)) {
-                look_for_lost_write(target, block, held.leave());
-                continue;
-            }
-            held.touch(clock::tick());
-            read_ahead::after_hit(target.fork, block);
-            shared::state().counters.cache_hits.add_one();
-            return;
-        }
-        if held.is_kept(block) {
-            if let Err(error) = kept_pages::settle(held)
-                && raise_or_do_without(target.fork, block, error, page)
-            {
-                return;
-            }
-            continue;
-        }
-        let is_scan = read_ahead::is_scan(target.fork, block);
-        let end = if is_scan { u32::MAX } else { block + 1 };
-        let blocks = Blocks::absent_from(&held, block, end);
-        let is_logged = held.is_logged();
-        let wanted = Wanted::new(target.fork, blocks, held);
-        if !is_logged && target.is_local() {
-            mark_local(wanted.seen, block);
-            continue;
-        }
-        let nblocks = target.nblocks();
-        if block >= nblocks {
-            return target.read(block, page); // md.c's own error, or its zeros
-        }
-        if fetch_and_install(target, block, wanted.before(nblocks), page) {
-            cache_files::after_growth(target.fork.rel.spc);
-            return;
-        }
+/// Reads the blocks from `first` on into `pages`. Raises an ERROR if one of them cannot be had.
+pub fn read(target: Target, first: u32, pages: &mut [&mut Page]) {
+    let mut done = 0;
+    while done < pages.len() {
+        done += read_some(target, first + done as u32, &mut pages[done..]);
     }
+}
+
+/// Reads `block`, and those after it that come from the same place. Returns how many pages it has filled: none if the caller
+/// must try again.
+fn read_some(target: Target, block: u32, pages: &mut [&mut Page]) -> usize {
+    read_ahead::before_read(target.fork, block);
+    let held = target.hold(block);
+    if held.is_present(block) {
+        return read_present(target, held, block, pages);
+    }
+    if held.is_kept(block) {
+        return match kept_pages::settle(held) {
+            Ok(()) => 0,
+            Err(error) => raise_or_do_without(target.fork, block, error, pages[0]),
+        };
+    }
+    let is_scan = read_ahead::is_scan(target.fork, block);
+    let end = if is_scan {
+        u32::MAX
+    } else {
+        block.saturating_add(pages.len() as u32)
+    };
+    let blocks = Blocks::absent_from(&held, block, end);
+    let is_logged = held.is_logged();
+    let wanted = Wanted::new(target.fork, blocks, held);
+    if !is_logged && target.is_local() {
+        mark_local(wanted.seen, block);
+        return 0;
+    }
+    let nblocks = target.nblocks();
+    if block >= nblocks {
+        target.read(block, &mut pages[..1]); // md.c's own error, or its zeros
+        return 1;
+    }
+    let filled = fetch_and_install(target, block, wanted.before(nblocks), pages);
+    cache_files::after_growth(target.fork.rel.spc);
+    filled
+}
+
+/// Reads the present blocks from `first` on from the md file. Returns how many of them are the pages that were written there.
+fn read_present(target: Target, held: ChunkHold, first: u32, pages: &mut [&mut Page]) -> usize {
+    let blocks = (first..held.key().end_block()).take(pages.len());
+    let pages = &mut pages[..blocks.take_while(|block| held.is_present(*block)).count()];
+    target.read(first, pages);
+    let mut good = 0;
+    for (block, page) in (first..).zip(pages) {
+        if !held.is_as_written(block, Stamp::of_page(target.fork.fork, page)) {
+            look_for_lost_write(target, block, held.leave());
+            return good;
+        }
+        read_ahead::after_hit(target.fork, block);
+        shared::state().counters.cache_hits.add_one();
+        good += 1;
+    }
+    held.touch(clock::tick());
+    good
 }
 
 /// Called when the md file seems to have an older page than the one that was written last. If that is still so while no
@@ -69,7 +89,7 @@ fn look_for_lost_write(target: Target, block: u32, seen: SeenChunk) {
         return;
     };
     let page = &mut page_buffer()[0];
-    target.read(block, page);
+    target.read(block, &mut [&mut *page]);
     if !held.is_present(block) || held.is_as_written(block, Stamp::of_page(target.fork.fork, page)) {
         return;
     }
@@ -109,10 +129,10 @@ fn mark_local(seen: SeenChunk, block: u32) {
 }
 
 /// Gets `block` from storage, by the request that is already in flight for it or by a new one for `wanted`. Requests
-/// more blocks if this is a scan. Puts the pages into the md file, unless another process has done so, and `block` into
-/// `page`. Returns false if the caller must look again, because the chunk has changed in the meantime or the request
+/// more blocks if this is a scan. Puts the pages into the md file, unless another process has done so, and those from `block`
+/// on into `needed`. Returns how many of these it has filled: none if the chunk has changed in the meantime, or the request
 /// that was in flight has failed.
-fn fetch_and_install(target: Target, block: u32, wanted: Wanted, page: &mut Page) -> bool {
+fn fetch_and_install(target: Target, block: u32, wanted: Wanted, needed: &mut [&mut Page]) -> usize {
     let counters = &shared::state().counters;
     shared::add(&counters.cache_misses, 1);
     let _waiting = WaitEvent::DataFileRead.begin();
@@ -129,10 +149,10 @@ fn fetch_and_install(target: Target, block: u32, wanted: Wanted, page: &mut Page
     let pages = match outcome {
         Ok(pages) => pages,
         // The caller did not begin this request, so the error may be about another block.
-        Err(FetchError::Storage { .. }) if was_under_way => return false,
-        Err(error) => return raise_or_do_without(target.fork, block, error, page),
+        Err(FetchError::Storage { .. }) if was_under_way => return 0,
+        Err(error) => return raise_or_do_without(target.fork, block, error, needed[0]),
     };
-    install(target, block, &wanted, pages, page)
+    install(target, block, &wanted, pages, needed)
 }
 
 /// Fills `buffer` with zeros, which the server takes for a page that knows of no free space (`fsm_readbuf`, freespace.c
@@ -188,35 +208,34 @@ fn wait_for_pages(
     Ok(pages)
 }
 
-/// Puts `needed` into `needed_page`, and the pages that are worth keeping into the md file. Returns false if the chunk
-/// has changed since the pages were requested.
-fn install(target: Target, needed: u32, wanted: &Wanted, pages: &mut [Page], needed_page: &mut Page) -> bool {
-    // Only one of several pages is used immediately. If the others were not kept, they would have to be fetched again.
+/// Puts the pages from block `first` on into `needed`, and the pages that are worth keeping into the md file. Returns how many
+/// of `needed` it has filled: none if the chunk has changed since the pages were requested.
+fn install(target: Target, first: u32, wanted: &Wanted, pages: &[Page], needed: &mut [&mut Page]) -> usize {
+    // Some of several pages may be needed only later. If they were not kept, they would have to be fetched again.
     let is_kept = pages.len() > 1 || cache_files::is_worth_keeping(target.fork.rel.spc);
     let Some(held) = table().hold_for_install(wanted.seen) else {
-        return false;
+        return 0;
     };
-    if held.is_present(needed) {
-        return false;
+    if held.is_present(first) {
+        return 0;
     }
-    let mut fetched = 0;
-    for (block, page) in wanted.blocks.as_slice().iter().zip(pages) {
-        if *block == needed {
-            needed_page.copy_from_slice(page);
-        }
-        if held.is_present(*block) {
-            continue;
-        }
+    let blocks = wanted.blocks.as_slice();
+    let (mut fetched, mut filled) = (0, 0);
+    // A block that has become present may be newer than the answer.
+    for (block, page) in blocks
+        .iter()
+        .zip(pages)
+        .filter(|(block, _)| !held.is_present(**block))
+    {
         fetched += 1;
-        if !is_kept {
-            held.note_passed_by();
-            continue;
+        if *block == first + filled as u32 && filled < needed.len() {
+            needed[filled].copy_from_slice(page);
+            filled += 1;
         }
-        // On a full disk the page is used without being kept.
-        if target.write_if_room(*block, page) {
-            held.set_present(*block);
-            held.set_stamp(*block, Stamp::of_page(target.fork.fork, page));
-        }
+    }
+    match is_kept {
+        true => keep(target, &held, blocks, pages),
+        false => held.note_passed_by(),
     }
     // Pages that are requested after a drop may be newer than what is durable.
     held.note_written_at(cache_files::insert_lsn());
@@ -229,16 +248,34 @@ fn install(target: Target, needed: u32, wanted: &Wanted, pages: &mut [Page], nee
     if !is_kept {
         shared::add(&counters.pages_passed_by, fetched);
     }
-    true
+    filled
 }
 
-/// Raises the error that the interrupt or the failure calls for. If there is none to raise, returns true if `buffer`
-/// holds a page that can be used, and false if the caller must try again.
-fn raise_or_do_without(fork: RelFork, block: u32, error: FetchError, page: &mut Page) -> bool {
+/// Writes those of the blocks to the md file that are still absent, consecutive ones together. On a full disk, pages are used
+/// without being kept.
+fn keep(target: Target, held: &ChunkHold, blocks: &[u32], mut pages: &[Page]) {
+    let continues =
+        |one: &u32, next: &u32| one + 1 == *next && held.is_present(*one) == held.is_present(*next);
+    for run in blocks.chunk_by(continues) {
+        let (of_run, rest) = pages.split_at(run.len());
+        pages = rest;
+        if held.is_present(run[0]) || !target.write_if_room(run[0], of_run) {
+            continue;
+        }
+        for (block, page) in run.iter().zip(of_run) {
+            held.set_present(*block);
+            held.set_stamp(*block, Stamp::of_page(target.fork.fork, page));
+        }
+    }
+}
+
+/// Raises the error that the interrupt or the failure calls for. If there is none to raise, returns how many pages it has
+/// filled: one, or none if the caller must try again.
+fn raise_or_do_without(fork: RelFork, block: u32, error: FetchError, page: &mut Page) -> usize {
     match error {
         FetchError::Storage { message } if fork.fork == Fork::FreeSpaceMap => {
             read_as_unknown(fork, block, &message, page);
-            return true;
+            return 1;
         }
         FetchError::Interrupted => interrupts::leave(),
         FetchError::Fenced { message } => report::error(
@@ -257,5 +294,5 @@ fn raise_or_do_without(fork: RelFork, block: u32, error: FetchError, page: &mut 
             },
         ),
     }
-    false
+    0
 }

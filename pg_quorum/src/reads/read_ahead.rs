@@ -199,7 +199,7 @@ pub fn after_miss(fork: RelFork, block: u32, blocks: &Blocks, nblocks: impl Fn()
         let Ok(held) = table().hold(ChunkKey::of(fork, next)) else {
             return;
         };
-        let is_known = held.is_in_file(next) || AHEAD.with_borrow(|ahead| ahead.has(fork, next));
+        let is_known = held.is_in_file(next) || is_requested(fork, next);
         if is_known {
             next += 1;
             continue;
@@ -243,6 +243,11 @@ fn begin(wanted: Wanted) -> bool {
     })
 }
 
+/// Whether the block is being requested, or is about to be.
+pub fn is_requested(fork: RelFork, block: u32) -> bool {
+    AHEAD.with_borrow(|ahead| ahead.has(fork, block))
+}
+
 /// Whether blocks of the fork are being requested, or are about to be.
 pub fn is_under_way(fork: RelFork) -> bool {
     AHEAD.with_borrow(|ahead| ahead.wanted().any(|wanted| wanted.fork == fork))
@@ -251,7 +256,7 @@ pub fn is_under_way(fork: RelFork) -> bool {
 /// Notes that `block`, which is absent, will be needed soon. It is requested together with others of its chunk, at the
 /// latest when it is read. Does nothing if the fork, which has `nblocks` blocks, ends before it.
 pub fn advise(fork: RelFork, block: u32, nblocks: impl Fn() -> u32) {
-    if AHEAD.with_borrow(|ahead| ahead.has(fork, block)) {
+    if is_requested(fork, block) {
         return;
     }
     let key = ChunkKey::of(fork, block);

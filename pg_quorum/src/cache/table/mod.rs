@@ -8,6 +8,7 @@
 
 mod hold;
 mod index;
+mod io_hold;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -440,13 +441,13 @@ impl ChunkTable {
         self.parts.header.misses_when_full.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Takes an exclusive hold on `key`'s chunk, whose entry is `index`, unless another process has a hold.
+    /// Takes an exclusive hold on `key`'s chunk, whose entry is `index`, unless another process or a read has a hold.
     pub(super) fn try_hold_for_drop(&self, index: u32, key: ChunkKey) -> Option<ChunkHold> {
         if !self.entry(index).try_hold_exclusive() {
             return None;
         }
         let held = ChunkHold::new(*self, index, key, true);
-        (self.entry(index).packed_key() == chunk_key(key)).then_some(held)
+        (held.entry().packed_key() == chunk_key(key) && !held.entry().has_io_hold()).then_some(held)
     }
 
     /// Counts blocks that have come into the file of a chunk, whose entry is `index`.

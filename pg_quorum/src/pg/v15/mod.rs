@@ -1,0 +1,103 @@
+//! What is particular to PostgreSQL 15.
+
+mod storage;
+mod structs;
+
+use std::ffi::{CStr, c_char, c_int};
+
+use pgrx::pg_sys;
+pub use pgrx::pg_sys::{
+    DropRelFileNodeBuffers as drop_buffers, HandleParallelMessages as process_parallel_messages,
+    pqsignal as set_signal_handler, smgrcloseall as close_all_storage,
+};
+pub use storage::{prefetch_files, read_files, write_files};
+pub use structs::*;
+use types::{Lsn, PgMajor};
+use wal::{Checkpoint, Record};
+
+use super::elf::{ElfError, MainProgram};
+use super::md;
+use super::patch::Patch;
+use crate::hooks::upstream;
+
+pub const MAJOR: PgMajor = PgMajor::V15;
+/// The oldest minor release that works. It is the first one that makes commits wait from the server's start on.
+pub const OLDEST_MINOR: u64 = 13;
+/// The newest minor release with which the tests have run.
+pub const NEWEST_TESTED_MINOR: u64 = 20;
+/// The settings that are forced in addition to those of all versions.
+pub const HELD_SETTINGS: &[(&str, &str)] = &[];
+/// `LW_VAL_EXCLUSIVE` (lwlock.c).
+pub const LOCKED_EXCLUSIVELY: u32 = 1 << 24;
+/// How many times smgr.c holds off interrupts when it calls a function that reads.
+pub const HOLDOFFS_IN_READS: u32 = 0;
+/// The name of the memory context of [`process_parallel_messages`].
+pub const PARALLEL_MESSAGES_CONTEXT: &CStr = c"HandleParallelMessages";
+/// The value of `ParallelMessagePending` when it is set.
+pub const PENDING: bool = true;
+/// Whether a server that was built with `--enable-cassert` works.
+pub const ALLOWS_ASSERTIONS: bool = true;
+/// The names and sizes of the shared structs to check in addition to those of all versions.
+pub const SHARED_STRUCTS: &[(&CStr, usize)] = &[];
+/// The offset of the pointer to the next element in `BackgroundWorkerList`, which is an `slist_head` (bgworker.c).
+pub const NEXT_WORKER_AT: usize = std::mem::offset_of!(pg_sys::slist_node, next);
+
+/// Does nothing: no record that changes pages has invalidations.
+pub fn send_invalidations(_record: &Record<'_>) {}
+
+/// Does nothing: there is only one way to read files.
+pub fn explain_io_method() {}
+
+/// Finds the pointers to replace that depend on the version. Called in `_PG_init`.
+///
+/// # Errors
+/// The server's program is not as expected.
+pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
+    md::find(program, &storage::ROW)
+}
+
+/// Replaces `walrcv_connect`. Has no pgrx guard: an ERROR passes through this frame unchanged.
+pub unsafe extern "C-unwind" fn connect_upstream(
+    conninfo: *const c_char,
+    is_logical: bool,
+    application: *const c_char,
+    error: *mut *mut c_char,
+) -> *mut pg_sys::WalReceiverConn {
+    let original = upstream::original().expect("the table was found");
+    // SAFETY: the caller's arguments.
+    unsafe { original(upstream::before_connect(conninfo), is_logical, application, error) }
+}
+
+/// Returns the function that handles a signal, given the one that the kernel calls: they are the same.
+pub fn signal_handler(_signal: c_int, installed: usize) -> usize {
+    installed
+}
+
+/// Returns false: there is no `transaction_timeout`.
+pub fn has_transaction_timed_out() -> bool {
+    false
+}
+
+/// Whether the setting `promote_trigger_file` names this file.
+pub fn is_promote_trigger(path: &CStr) -> bool {
+    // SAFETY: the setting is a C string or null.
+    unsafe { !pg_sys::PromoteTriggerFile.is_null() && path == CStr::from_ptr(pg_sys::PromoteTriggerFile) }
+}
+
+/// Returns a light checkpoint that has only its redo point. Any record may be there.
+pub fn begin_checkpoint() -> Checkpoint {
+    Checkpoint {
+        // SAFETY: reads shared memory under a spinlock.
+        redo: Lsn(unsafe { pg_sys::GetXLogInsertRecPtr() }),
+        ..Checkpoint::default()
+    }
+}
+
+/// Cancels the queries whose snapshots are too old. Catalogs are not special, because a standby has no logical slots.
+///
+/// # Safety
+/// Must be called by the startup process of a hot standby.
+pub unsafe fn resolve_conflict(horizon: pg_sys::TransactionId, _is_catalog: bool, node: FileNode) {
+    // SAFETY: guaranteed by the caller.
+    unsafe { pg_sys::ResolveRecoveryConflictWithSnapshot(horizon, node) }
+}

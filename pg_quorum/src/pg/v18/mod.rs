@@ -1,0 +1,122 @@
+//! What is particular to PostgreSQL 18.
+
+mod async_reads;
+
+use std::ffi::CStr;
+use std::mem::offset_of;
+
+use pgrx::pg_sys::{self, Oid, SharedInvalidationMessage};
+pub use pgrx::pg_sys::{
+    ProcessParallelMessages as process_parallel_messages, pqsignal_be as set_signal_handler,
+};
+use types::PgMajor;
+use wal::{Record, Rmgr};
+
+use super::config;
+use super::elf::{ElfError, MainProgram};
+use super::md::Field;
+use super::patch::Patch;
+pub use super::since17::*;
+use crate::hooks::smgr;
+
+pub const MAJOR: PgMajor = PgMajor::V18;
+/// The oldest minor release that works.
+pub const OLDEST_MINOR: u64 = 0;
+/// The newest minor release with which the tests have run.
+pub const NEWEST_TESTED_MINOR: u64 = 6;
+/// The settings that are forced in addition to those of all versions.
+pub const HELD_SETTINGS: &[(&str, &str)] = &[
+    NO_SUMMARIES,
+    NO_SLOT_SYNC,
+    NO_DIRECT_IO,
+    // `copy_file_range` may fill the holes of a database that is moved.
+    ("file_copy_method", "copy"),
+];
+/// `LW_VAL_EXCLUSIVE` (lwlock.c).
+pub const LOCKED_EXCLUSIVELY: u32 = 1 << 18;
+/// How many times smgr.c holds off interrupts when it calls a function that reads.
+pub const HOLDOFFS_IN_READS: u32 = 1;
+/// The name of the memory context of [`process_parallel_messages`].
+pub const PARALLEL_MESSAGES_CONTEXT: &CStr = c"ProcessParallelMessages";
+
+/// The offset of the pointer to the next element in `BackgroundWorkerList`, which is a `dlist_head` (bgworker.c).
+pub const NEXT_WORKER_AT: usize = offset_of!(pg_sys::dlist_node, next);
+
+/// `f_smgr` (smgr.c 18.6).
+const ROW: [Field; 20] = [
+    Field::Stock(c"mdinit"),
+    Field::Null,
+    Field::Stock(c"mdopen"),
+    Field::Stock(c"mdclose"),
+    Field::Hooked(c"mdcreate", smgr::create as _),
+    Field::Stock(c"mdexists"),
+    Field::Hooked(c"mdunlink", smgr::unlink as _),
+    Field::Hooked(c"mdextend", smgr::extend as _),
+    Field::Hooked(c"mdzeroextend", zero_extend as _),
+    Field::Hooked(c"mdprefetch", smgr::prefetch as _),
+    Field::Hooked(c"mdmaxcombine", async_reads::max_combine as _),
+    Field::Hooked(c"mdreadv", smgr::read as _),
+    Field::Hooked(c"mdstartreadv", async_reads::start as _),
+    Field::Hooked(c"mdwritev", smgr::write as _),
+    Field::Hooked(c"mdwriteback", smgr::writeback as _),
+    Field::Stock(c"mdnblocks"),
+    Field::Hooked(c"mdtruncate", smgr::truncate as _),
+    Field::Hooked(c"mdimmedsync", smgr::skip_sync as _),
+    Field::Hooked(c"mdregistersync", smgr::skip_sync as _),
+    Field::Stock(c"mdfd"),
+];
+
+/// Finds the pointers to replace that depend on the version. Called in `_PG_init`.
+///
+/// # Errors
+/// The server's program is not as expected.
+pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
+    let mut patches = find_with_row(program, &ROW)?;
+    patches.push(async_reads::find()?);
+    Ok(patches)
+}
+
+/// Logs how this run reads files.
+pub fn explain_io_method() {
+    pgrx::log!(
+        "pg_quorum: local pages are read with io_method = {}; neither the cache nor the volume depends on this setting",
+        config::get("io_method")
+    );
+}
+
+/// `XLOG_HEAP_INPLACE` (`heapam_xlog.h` 18.6).
+const HEAP_INPLACE: u8 = 0x70;
+
+/// `xl_heap_inplace` (`heapam_xlog.h` 18.6). The messages follow it.
+#[repr(C)]
+struct InplaceUpdate {
+    offset: u16,
+    database: Oid,
+    tablespace: Oid,
+    invalidates_init_file: bool,
+    count: i32,
+}
+
+/// Sends the invalidations of a record that a replica has passed over, as `heap_xlog_inplace` (`heapam_xlog.c` 18.6) does
+/// after it has changed the page. Sessions may have a catalog's row in their caches although its page is in no buffer.
+pub fn send_invalidations(record: &Record<'_>) {
+    if record.rmgr != Rmgr::Heap || record.kind() != HEAP_INPLACE {
+        return;
+    }
+    let (header, messages) = record.main.split_at(size_of::<InplaceUpdate>());
+    // SAFETY: in the startup process. PostgreSQL's decoder has aligned the record's data, and the messages are only read.
+    unsafe {
+        let update = &*header.as_ptr().cast::<InplaceUpdate>();
+        assert_eq!(
+            messages.len(),
+            update.count as usize * size_of::<SharedInvalidationMessage>()
+        );
+        pg_sys::ProcessCommittedInvalidationMessages(
+            messages.as_ptr().cast_mut().cast(),
+            update.count,
+            update.invalidates_init_file,
+            update.database,
+            update.tablespace,
+        );
+    }
+}
