@@ -20,5 +20,5 @@ write_unknown_record(PG_FUNCTION_ARGS)
 
 	XLogBeginInsert();
 	XLogRegisterData(&data, 1);
-	PG_RETURN_LSN(XLogInsert(RM_XLOG_ID, 0xE0));
+	PG_RETURN_LSN(XLogInsert(RM_XLOG_ID, 0xC0));
 }

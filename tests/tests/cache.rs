@@ -425,7 +425,7 @@ fn a_database_that_moves_takes_no_space_for_pages_that_are_not_here() {
     let oid = sql::value(&mut client, "SELECT oid FROM pg_database WHERE datname = 'large'");
     let version = sql::value(
         &mut client,
-        "SELECT 'PG_15_' || catalog_version_no FROM pg_control_system()",
+        "SELECT 'PG_' || current_setting('server_version_num')::int / 10000 || '_' || catalog_version_no FROM pg_control_system()",
     );
     let used = disk_usage(&place.join(version).join(oid));
     assert!(

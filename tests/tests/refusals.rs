@@ -198,7 +198,11 @@ fn a_data_directory_of_another_major_version_is_refused() {
     cluster.make_cluster();
     fs::write(cluster.server.pgdata.join("PG_VERSION"), "14\n").expect("write PG_VERSION");
     assert_says(&cluster.refused_start(), &["FATAL", "14"]);
-    fs::write(cluster.server.pgdata.join("PG_VERSION"), "15\n").expect("write PG_VERSION");
+    fs::write(
+        cluster.server.pgdata.join("PG_VERSION"),
+        format!("{}\n", cluster.server.binaries.major),
+    )
+    .expect("write PG_VERSION");
     cluster.start_server();
 }
 

@@ -73,9 +73,13 @@ fn postgresqls_own_tests_pass_with_a_tiny_cache() {
         ..Plan::default()
     };
     let cluster = Cluster::start_with("tiny-regression", plan);
-    let directory = cluster.layout.root.join("tiny");
-    let passed = PostgresTests::CoreRegression.pass(&cluster.server, &directory);
-    println!("core regression with a tiny cache: {passed} scripts");
+    for tests in [PostgresTests::CoreRegression, PostgresTests::Isolation] {
+        let directory = cluster.layout.root.join(format!("{tests:?}"));
+        println!(
+            "{tests:?} with a tiny cache: {} scripts",
+            tests.pass(&cluster.server, &directory)
+        );
+    }
     let mut client = cluster.connect();
     sql::execute(&mut client, "CREATE EXTENSION pg_quorum");
     for counter in ["pages_dropped", "pages_refetched"] {

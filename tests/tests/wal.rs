@@ -243,7 +243,7 @@ fn a_record_that_no_node_can_index_is_never_acknowledged_and_stops_nothing() {
         || Client::connect(&uri, NoTls).is_ok(),
     );
     let log = cluster.server_log();
-    let reason = "XLOG has no records of kind E0";
+    let reason = "XLOG has no records of kind C0";
     let panic = log
         .lines()
         .find(|line| line.contains("PANIC") && line.contains(reason));

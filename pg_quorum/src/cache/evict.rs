@@ -527,6 +527,22 @@ mod tests {
     }
 
     #[test]
+    fn a_chunk_stays_until_its_last_read_is_complete() {
+        let (table, server) = (table(16, 100), server());
+        write(table, 1, 3, LOGGED, 1);
+        let key = ChunkKey::of(fork(1), 3);
+        let start = |blocks| table.hold(key).unwrap().into_io_hold(blocks, Tick(1));
+        assert!(start(3..5).is_none(), "block 4 is absent");
+        start(3..4).unwrap().hand_over();
+        start(3..4).unwrap().hand_over();
+        for _ in 0..2 {
+            assert_eq!(drop_all(table, &server, |_| true), 0);
+            assert!(table.take_io_hold(key).is_some());
+        }
+        assert_eq!(drop_all(table, &server, |_| true), 1);
+    }
+
+    #[test]
     fn a_filesystem_without_holes_keeps_what_it_has() {
         let (table, mut server) = (table(16, 100), server());
         server.can_punch = false;

@@ -46,7 +46,7 @@ fn a_replica_that_cannot_work_names_the_reason() {
     let version = replica.pgdata.join("PG_VERSION");
     std::fs::write(&version, "14\n").expect("write PG_VERSION");
     assert_contains(&refused_start(&replica), "initialized by PostgreSQL version 14");
-    std::fs::write(&version, "15\n").expect("write PG_VERSION");
+    std::fs::write(&version, format!("{}\n", replica.binaries.major)).expect("write PG_VERSION");
     start(&replica);
     follow(&replica, &other.server);
     wait_for_log(&replica, "system identifier differs");

@@ -44,7 +44,7 @@ use crate::{report, setup as machine};
 
 #[derive(Args)]
 pub struct BenchOptions {
-    /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, redo-stream, redo-records, ingest,
+    /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, hint-bits, redo-stream, redo-records, ingest,
     /// rewrite, idle-volumes, scan, pointread, cached, cache-size, attach, restart, import, clone, heal, lag,
     /// replica-redo, replica-cost, attach-replica, failover.
     names: Vec<String>,
@@ -95,10 +95,11 @@ pub struct BenchOptions {
 
 type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 22] = [
+const BENCHMARKS: [(&str, Benchmark); 23] = [
     ("commit", commit::run),
     ("beside-a-load", beside_a_load::run),
     ("wire", wire::run),
+    ("hint-bits", wire::hint_bits),
     ("redo-stream", redo_stream::run),
     ("redo-records", redo_records::run),
     ("ingest", ingest::run),

@@ -9,6 +9,7 @@ use super::psql::{number, pgbench, psql};
 use super::setup::Bench;
 
 const SEGMENTS: f64 = 6.0;
+const POSITION: &str = "SELECT pg_current_wal_lsn() - '0/0'";
 const CLIENTS: u32 = 8;
 
 /// Counters of the link worker, over all segments, and the WAL position.
@@ -26,9 +27,27 @@ impl Sample {
         Ok(Sample {
             shipped: number(server, "SELECT bytes_sent FROM quorum.stat")?,
             messages: number(server, "SELECT messages_sent FROM quorum.stat")?,
-            written: number(server, "SELECT pg_current_wal_lsn() - '0/0'")?,
+            written: number(server, POSITION)?,
         })
     }
+}
+
+/// The first scan of a table after its load and a checkpoint sets hint bits. With data checksums, a stock server logs an image
+/// of every page for that. `wal_log_hints` has the same effect in the versions that have no checksums by default.
+pub fn hint_bits(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    const SCAN: &str = "SELECT count(*), pg_logical_emit_message(true, 'flush', '') FROM loaded";
+    let (ours, plain) = (bench.quorum()?, bench.plain()?);
+    for rig in [&ours, &plain] {
+        rig.restart_with(&[("wal_log_hints", "on"), ("autovacuum", "off")])?;
+        psql(&rig.server, "CREATE TABLE loaded AS TABLE pgbench_accounts")?;
+        psql(&rig.server, "CHECKPOINT")?;
+    }
+    let (before, start) = (Sample::take(&ours.server)?, number(&plain.server, POSITION)?);
+    psql(&ours.server, SCAN)?;
+    psql(&plain.server, SCAN)?;
+    let shipped = Sample::take(&ours.server)?.shipped - before.shipped;
+    let images = number(&plain.server, POSITION)? - start;
+    figures.compare("hint_bits_wire_bytes_to_all_segments", shipped, images, "bytes")
 }
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
