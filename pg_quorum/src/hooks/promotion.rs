@@ -9,7 +9,6 @@ use std::ffi::{CStr, c_char, c_int};
 
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_guard;
-use pgrx::pg_sys;
 
 use super::full_disk::set_errno;
 use crate::pg::elf::{ElfError, MainProgram};

@@ -236,7 +236,7 @@ fn raise_commit_level() {
             pg_sys::replorigin_session_origin != pg_sys::InvalidRepOriginId as pg_sys::RepOriginId;
         (
             pg_sys::synchronous_commit,
-            has_origin || pg_sys::IsBackgroundWorker,
+            has_origin || pg_sys::MyBackendType == pg_sys::BackendType::B_BG_WORKER,
         )
     };
     let is_two_phase = ENDING.load(Ordering::SeqCst) == TWO_PHASE;
@@ -256,7 +256,7 @@ fn set_commit_level(level: c_int) {
     // SAFETY: a plain variable of this process and the hook that belongs to it; a valid level.
     unsafe {
         pg_sys::synchronous_commit = level;
-        pg_sys::assign_synchronous_commit(level, std::ptr::null_mut());
+        unguarded::assign_synchronous_commit(level, std::ptr::null_mut());
     }
 }
 
@@ -346,10 +346,11 @@ fn die_later() {
 
 /// PostgreSQL's functions without pgrx's guard, which must not be used in signal handlers.
 mod unguarded {
-    use super::pg_sys;
+    use super::{c_int, c_void, pg_sys};
 
     unsafe extern "C-unwind" {
         pub fn SetLatch(latch: *mut pg_sys::Latch);
+        pub fn assign_synchronous_commit(level: c_int, extra: *mut c_void);
     }
 }
 

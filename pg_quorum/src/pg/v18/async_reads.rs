@@ -192,17 +192,15 @@ unsafe fn finish(
 /// Replaces `md_readv_complete`. Runs in a critical section of any process, before the buffers become valid. That process
 /// may have a hold on any chunk, because closing a file completes its reads (`pgaio_closing_fd`, aio.c 18.6).
 #[pg_guard]
-unsafe extern "C-unwind" fn complete(
-    io: *mut PgAioHandle,
-    mut result: PgAioResult,
-    outcome: u8,
-) -> PgAioResult {
+unsafe extern "C-unwind" fn complete(io: *mut PgAioHandle, result: PgAioResult, outcome: u8) -> PgAioResult {
     // SAFETY: a handle with this callback has a relation as its target.
     let target = unsafe { (*pgaio_io_get_target_data(io)).smgr };
     match outcome {
         ALL_PAGES => {
-            result.result = target.nblocks.cast_signed();
-            return result;
+            return PgAioResult {
+                result: target.nblocks.cast_signed(),
+                ..result
+            };
         }
         NO_PAGE => return partial(result, 0),
         _ => {}
