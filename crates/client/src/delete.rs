@@ -50,11 +50,7 @@ pub async fn delete_volume(config: &ClientConfig, volume: VolumeId) -> Result<De
             .map(|report| report.address.clone())
             .collect();
     }
-    let mut reports = probe(&config).await?;
-    if let Some((remaining, _)) = longest_lease(&reports) {
-        tokio::time::sleep(remaining + LEASE_MARGIN).await;
-        reports = probe(&config).await?;
-    }
+    let reports = probe_after_leases(&config).await?;
     if let Some((_, owner)) = longest_lease(&reports) {
         return Err(DeleteError::OwnerAlive(owner.clone()));
     }
@@ -98,6 +94,25 @@ pub async fn delete_volume(config: &ClientConfig, volume: VolumeId) -> Result<De
         .remaining
         .extend(missing.filter_map(|member| silence_of(member, &reports)));
     Ok(deleted)
+}
+
+/// Returns the writer of the configured volume, if it still renews its lease.
+///
+/// # Errors
+/// If an address is invalid.
+pub async fn running_writer(config: &ClientConfig) -> Result<Option<Owner>, ConfigError> {
+    let reports = probe_after_leases(config).await?;
+    Ok(longest_lease(&reports).map(|(_, owner)| owner.clone()))
+}
+
+/// Asks the nodes at a time when the lease of a dead writer has expired.
+async fn probe_after_leases(config: &ClientConfig) -> Result<Vec<NodeReport>, ConfigError> {
+    let reports = probe(config).await?;
+    let Some((remaining, _)) = longest_lease(&reports) else {
+        return Ok(reports);
+    };
+    tokio::time::sleep(remaining + LEASE_MARGIN).await;
+    probe(config).await
 }
 
 fn longest_lease(reports: &[NodeReport]) -> Option<(Duration, &Owner)> {

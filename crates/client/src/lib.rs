@@ -49,7 +49,7 @@ pub use appender::{
 pub use clone::{CloneError, Cloned, NewClone, clone_volume};
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use create::{CreateError, create_volume};
-pub use delete::{DeleteError, Deleted, delete_volume};
+pub use delete::{DeleteError, Deleted, delete_volume, running_writer};
 pub use error::CallError;
 pub use heal::{
     CopyProgress, Healer, HealingEvent, HealingProgress, Maintenance, candidates, order_replacement,

@@ -17,6 +17,8 @@ pub struct Failure {
 
 pub type Result<T> = std::result::Result<T, Failure>;
 
+impl std::error::Error for Failure {}
+
 impl Failure {
     pub fn new(message: impl Into<String>) -> Failure {
         Failure {

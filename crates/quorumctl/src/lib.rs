@@ -10,6 +10,7 @@ mod export;
 mod invocation;
 mod known_nodes;
 mod output;
+mod upgrade;
 mod volume_tokens;
 
 pub use command_line::main;

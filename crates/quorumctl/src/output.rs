@@ -2,7 +2,7 @@
 
 use std::io::{ErrorKind, Write};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde::Serialize;
 
 pub(super) fn print_json<T: Serialize>(value: &T) -> Result<()> {
@@ -15,6 +15,16 @@ pub(super) fn print_text(text: &str) -> Result<()> {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// Asks the user, and returns whether the answer is "yes".
+pub(super) fn ask(question: &str) -> Result<bool> {
+    eprint!("{question} Type \"yes\": ");
+    let mut answer = String::new();
+    std::io::stdin()
+        .read_line(&mut answer)
+        .context("could not read the answer")?;
+    Ok(answer.trim() == "yes")
 }
 
 /// Formats a table. Each column is as wide as its widest cell; the last one is not padded.

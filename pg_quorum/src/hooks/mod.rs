@@ -51,6 +51,9 @@ const RMGR_COUNT: usize = 256;
 
 /// Runs in `_PG_init`. Anything unexpected is a FATAL, raised before any pointer has been changed.
 pub fn init() {
+    if is_probed_by_pg_upgrade() {
+        return;
+    }
     refuse_late_load();
     report::without_backtraces();
     settings::define();
@@ -73,6 +76,13 @@ pub fn init() {
     statements::register();
     admission::register();
     worker::register();
+}
+
+/// `pg_upgrade` loads the library of every C function into a stock server, only to see that it exists
+/// (`check_loadable_libraries`, function.c, 17.12).
+fn is_probed_by_pg_upgrade() -> bool {
+    // SAFETY: plain variables of this session.
+    unsafe { pg_sys::IsBinaryUpgrade && !pg_sys::process_shared_preload_libraries_in_progress }
 }
 
 fn refuse_late_load() {

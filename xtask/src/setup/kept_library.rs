@@ -62,16 +62,12 @@ impl KeptLibrary {
         let Some(note) = &self.last_build else {
             return false;
         };
-        let is_unchanged = |input: &PathBuf| {
-            let modified = fs::metadata(input).and_then(|metadata| metadata.modified());
-            modified.is_ok_and(|modified| modified < note.began)
-        };
         self.path.exists()
             && note.server == self.server
             && note.compiler == self.compiler
             // A build directory may have been copied from another workspace.
             && note.inputs.contains(&workspace_root().join("Cargo.lock"))
-            && note.inputs.iter().all(is_unchanged)
+            && note.inputs.iter().all(|input| is_older(input, note.began))
     }
 
     /// Runs a `cargo build` that prints JSON, and keeps the library that it reports.
@@ -100,6 +96,13 @@ impl KeptLibrary {
             serde_json::to_vec(&note)?,
         )?)
     }
+}
+
+/// Whether a file, or a directory with all its content, was last changed before `time`.
+fn is_older(path: &Path, time: SystemTime) -> bool {
+    let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
+    let mut content = fs::read_dir(path).into_iter().flatten().flatten();
+    modified.is_ok_and(|modified| modified < time) && content.all(|entry| is_older(&entry.path(), time))
 }
 
 /// Returns the sources that cargo lists for a built file, and the manifests, which it leaves out.

@@ -81,19 +81,13 @@ fn download(major: PgMajor, installed: &str, directory: &Path) -> Result<(Reposi
     for release in [debian_release(major), "testing"] {
         let repository = Repository::open(release)?;
         let mut versions = listed_versions(repository.apt("apt-cache"), &package)?;
+        versions.dedup();
         versions.sort_by_key(|version| version != installed);
         for version in &versions {
             // A binary package that was only rebuilt has a suffix that its source lacks.
             let version = version.split_once("+b").map_or(&**version, |(source, _)| source);
-            let mut fetch = repository.apt("apt-get");
-            fetch.args([
-                "source",
-                "--download-only",
-                "--only-source",
-                &format!("{package}={version}"),
-            ]);
-            match capture(fetch.current_dir(directory)) {
-                Ok(_) => return Ok((repository, version.to_owned())),
+            match repository.download_source(&format!("{package}={version}"), directory) {
+                Ok(()) => return Ok((repository, version.to_owned())),
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }

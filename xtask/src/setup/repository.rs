@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use deployment::{capture, target_directory};
 
 use super::packages::apt_get;
@@ -53,6 +53,27 @@ impl Repository {
             .arg("-c")
             .arg(self.directory.join("apt.conf"));
         command
+    }
+
+    /// Downloads a source package, given as `name=version`. A mirror may list it in several suites and have its files in
+    /// only one. apt tries only the first, so it gets one suite at a time.
+    pub fn download_source(&self, package: &str, directory: &Path) -> Result<()> {
+        let entries = fs::read_to_string(self.directory.join("sources.list"))?;
+        let list = self.directory.join("one-suite.list");
+        let mut failures = Vec::new();
+        for entry in entries.lines().filter(|entry| entry.starts_with("deb-src")) {
+            fs::write(&list, entry)?;
+            let mut fetch = self.apt("apt-get");
+            fetch
+                .args(["-o", &format!("Dir::Etc::SourceList={}", list.display())])
+                .args(["-o", "Dir::Cache::pkgcache="])
+                .args(["source", "--download-only", "--only-source", package]);
+            match capture(fetch.current_dir(directory)) {
+                Ok(_) => return Ok(()),
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        bail!("{}", failures.join("\n"))
     }
 
     /// Downloads binary packages and extracts their files into `root`. None of their scripts runs.

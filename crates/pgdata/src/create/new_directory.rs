@@ -86,6 +86,28 @@ pub struct NewDirectory {
     pub replica: Option<ReplicaSettings>,
 }
 
+impl NewDirectory {
+    /// Writes the configuration files, in place of any that exist.
+    ///
+    /// # Errors
+    /// If a file cannot be written.
+    pub fn write_configuration(&self) -> Result<(), PgdataError> {
+        for (name, text) in [
+            ("postgresql.conf", settings(self).as_str()),
+            ("postgresql.auto.conf", AUTO_CONF),
+            ("pg_hba.conf", &host_based_authentication(&self.auth)),
+            ("pg_ident.conf", IDENT),
+        ] {
+            let path = self.pgdata.join(name);
+            if path.exists() {
+                fs::remove_file(&path).map_err(PgdataError::io(&path))?;
+            }
+            write(&self.pgdata, name, text.as_bytes())?;
+        }
+        Ok(())
+    }
+}
+
 /// The settings that only a replica needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaSettings {
@@ -193,14 +215,7 @@ fn fill(new: &NewDirectory) -> Result<ComputeIdentity, NewDirectoryError> {
     let version = format!("{}\n", new.volume.facts.pg_major);
     write(pgdata, "base/1/PG_VERSION", version.as_bytes())?;
     write(pgdata, "global/pg_control", &new.volume.control_file)?;
-    write(pgdata, "postgresql.conf", settings(new).as_bytes())?;
-    write(pgdata, "postgresql.auto.conf", AUTO_CONF.as_bytes())?;
-    write(
-        pgdata,
-        "pg_hba.conf",
-        host_based_authentication(&new.auth).as_bytes(),
-    )?;
-    write(pgdata, "pg_ident.conf", IDENT.as_bytes())?;
+    new.write_configuration()?;
     if new.replica.is_some() {
         write(pgdata, "standby.signal", b"")?;
     }

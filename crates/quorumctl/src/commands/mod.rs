@@ -9,6 +9,7 @@ pub mod node;
 pub mod pki;
 mod replace;
 pub mod replica;
+mod upgrade;
 pub mod volume;
 mod volumes;
 pub mod wal;

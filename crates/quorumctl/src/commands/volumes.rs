@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, stdin};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
 use client::{
     ListedVolume, NodeReport, SegmentStatus, VolumeList, create_volume, delete_volume, highest_membership,
@@ -14,7 +14,7 @@ use serde_json::json;
 use types::{Lsn, VolumeId, VolumeName};
 
 use crate::invocation::Invocation;
-use crate::output::{bytes, print_json, print_text, table};
+use crate::output::{ask, bytes, print_json, print_text, table};
 
 #[derive(Args, Debug)]
 pub struct Create {
@@ -189,11 +189,7 @@ fn confirm(volume: VolumeId) -> Result<()> {
         stdin().is_terminal(),
         "deleting volume {volume} cannot be undone; confirm it with --yes"
     );
-    eprint!("Delete volume {volume} and all of its data? This cannot be undone. Type \"yes\": ");
-    let mut answer = String::new();
-    stdin()
-        .read_line(&mut answer)
-        .context("could not read the answer")?;
-    ensure!(answer.trim() == "yes", "nothing was deleted");
+    let question = format!("Delete volume {volume} and all of its data? This cannot be undone.");
+    ensure!(ask(&question)?, "nothing was deleted");
     Ok(())
 }

@@ -1,0 +1,214 @@
+//! A major upgrade: a volume is copied to a new one by way of `pg_upgrade`.
+//!
+//! ```text
+//!   old volume ── export ──► PGDATA.upgrade/old ── pg_upgrade --link ──► PGDATA ── first start ──► new volume
+//! ```
+//!
+//! The old volume is only read. A rehearsal takes the same steps while the old server runs, and discards the result.
+
+mod old_volume;
+mod programs;
+mod workspace;
+
+use std::cell::Cell;
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use client::{ClientConfig, create_volume, delete_volume};
+use pgdata::{AuthMethod, NewDirectory};
+use quorum::segment::ANY_CLUSTER;
+use token::TokenFile;
+use types::{Lsn, VolumeName};
+
+use self::old_volume::final_lsn;
+pub use self::programs::Programs;
+use self::workspace::Workspace;
+use crate::export::{ExportRequest, export_volume};
+
+/// The plan of an upgrade.
+pub struct Upgrade {
+    pub old: ClientConfig,
+    pub old_programs: Programs,
+    pub new_programs: Programs,
+    /// The new server's directory. It names the new volume and its token, but has the facts and limits of the old one.
+    pub directory: NewDirectory,
+    pub name: Option<VolumeName>,
+    pub tablespaces: Option<PathBuf>,
+    /// Further libraries for `shared_preload_libraries`.
+    pub preload: Vec<String>,
+    /// Whether this process has created the new volume, and has not deleted it again.
+    pub has_new_volume: Cell<bool>,
+}
+
+/// The size of an upgrade, and the duration of its steps.
+pub struct Effort {
+    pub bytes: u64,
+    pub export: Duration,
+    pub pg_upgrade: Duration,
+    pub import: Duration,
+}
+
+impl Effort {
+    pub fn total(&self) -> Duration {
+        self.export + self.pg_upgrade + self.import
+    }
+}
+
+impl Upgrade {
+    /// Upgrades the volume's current content, and discards the result.
+    pub async fn rehearse(&self) -> Result<Effort> {
+        eprintln!("quorumctl: rehearsing the upgrade");
+        let workspace = self.begin().await?;
+        let outcome = self.copy(&workspace, None).await;
+        self.delete_new_volume().await;
+        outcome.context("the rehearsal failed; nothing was stopped or changed")
+    }
+
+    /// Runs the command that stops the servers, if any, and upgrades. A failure leaves no new volume and no files.
+    pub async fn perform(&self, stop_command: Option<&str>) -> Result<Effort> {
+        let workspace = self.begin().await?;
+        let outcome = self.stop_and_copy(&workspace, stop_command).await;
+        match outcome {
+            Ok(_) => workspace.keep_results(),
+            Err(_) => self.delete_new_volume().await,
+        }
+        outcome.context("the upgrade failed; the old volume is intact, and its server can be started again")
+    }
+
+    fn new_config(&self) -> ClientConfig {
+        let mut config = self.old.clone();
+        config.volume = Some(self.directory.volume.volume);
+        config.transport.token = self.directory.token.clone().map(TokenFile::new);
+        config
+    }
+
+    async fn begin(&self) -> Result<Workspace> {
+        let workspace = Workspace::claim(&self.directory.pgdata, self.tablespaces.as_deref())?;
+        let progress = |text: &str| eprintln!("quorumctl: {text}");
+        create_volume(&self.new_config(), ANY_CLUSTER, self.name.as_ref(), &progress).await?;
+        self.has_new_volume.set(true);
+        Ok(workspace)
+    }
+
+    async fn delete_new_volume(&self) {
+        let volume = self.directory.volume.volume;
+        let problem = match delete_volume(&self.new_config(), volume).await {
+            Ok(deleted) if deleted.remaining.is_empty() => return self.has_new_volume.set(false),
+            Ok(deleted) => deleted.remaining.join("; "),
+            Err(error) => error.to_string(),
+        };
+        eprintln!(
+            "quorumctl: could not delete the new volume {volume}; use `volume delete` later: {problem}"
+        );
+    }
+
+    async fn stop_and_copy(&self, workspace: &Workspace, stop_command: Option<&str>) -> Result<Effort> {
+        if let Some(command) = stop_command {
+            eprintln!("quorumctl: stopping the server");
+            let status = Command::new("sh")
+                .args(["-c", command])
+                .stdout(std::io::stderr())
+                .status()?;
+            ensure!(status.success(), "--stop-command failed ({status})");
+        }
+        let end = final_lsn(&self.old).await?;
+        let effort = self.copy(workspace, Some(end)).await?;
+        ensure!(
+            final_lsn(&self.old).await? == end,
+            "a server has written to the old volume during the upgrade"
+        );
+        Ok(effort)
+    }
+
+    async fn copy(&self, workspace: &Workspace, lsn: Option<Lsn>) -> Result<Effort> {
+        let step = |name: &str| {
+            eprintln!("quorumctl: {name}");
+            Instant::now()
+        };
+        let exporting = step("exporting the old volume");
+        let bytes = self.export(&workspace.old_cluster(), lsn).await?;
+        let upgrading = step("running pg_upgrade");
+        self.pg_upgrade(workspace)?;
+        let importing = step("importing the new volume");
+        self.import(workspace)?;
+        Ok(Effort {
+            bytes,
+            export: upgrading - exporting,
+            pg_upgrade: importing - upgrading,
+            import: importing.elapsed(),
+        })
+    }
+
+    /// Returns the size of the export.
+    async fn export(&self, pgdata: &Path, lsn: Option<Lsn>) -> Result<u64> {
+        let request = ExportRequest {
+            pgdata: pgdata.to_owned(),
+            lsn,
+            tablespaces: self.tablespaces.clone(),
+            // Only the caller can reach the socket.
+            auth: AuthMethod {
+                local: "trust".to_owned(),
+                host: "reject".to_owned(),
+            },
+            standby: None,
+            owner: None,
+        };
+        let exported = export_volume(&self.old, &request, &|_| {}).await?;
+        if let Some(relation) = exported.incomplete.first() {
+            bail!(
+                "no storage node can build all pages of {}: {}",
+                relation.fork,
+                relation.reason
+            );
+        }
+        ensure!(
+            self.tablespaces.is_some() || pgdata::read_directory(&pgdata.join("pg_tblspc"))?.is_empty(),
+            "the volume has tablespaces: name their new location with --tablespaces"
+        );
+        Ok(exported.bytes)
+    }
+
+    fn pg_upgrade(&self, workspace: &Workspace) -> Result<()> {
+        let (old, new) = (workspace.old_cluster(), &self.directory.pgdata);
+        let superuser = self.old_programs.bootstrap_superuser(&old)?;
+        self.new_programs
+            .initdb(new, &superuser, &self.directory.volume.facts)?;
+        // A copy must run no background worker: that of a subscription would consume changes that the original needs.
+        add_settings(
+            &old,
+            "max_worker_processes = 0\nmax_logical_replication_workers = 0\n",
+        )?;
+        add_settings(&old, &preload_setting(&self.preload))?;
+        fs::copy(old.join("postgresql.conf"), new.join("postgresql.conf"))?;
+        self.new_programs
+            .pg_upgrade(&self.old_programs, workspace, &superuser)?;
+        workspace.remove_old_cluster(self.old_programs.major)
+    }
+
+    fn import(&self, workspace: &Workspace) -> Result<()> {
+        self.directory.write_configuration()?;
+        self.new_programs.start_and_stop(workspace)?;
+        if self.preload.is_empty() {
+            return Ok(());
+        }
+        let libraries = [&["pg_quorum".to_owned()], &self.preload[..]].concat();
+        add_settings(&self.directory.pgdata, &preload_setting(&libraries))
+    }
+}
+
+fn preload_setting(libraries: &[String]) -> String {
+    format!("shared_preload_libraries = '{}'\n", libraries.join(","))
+}
+
+fn add_settings(pgdata: &Path, lines: &str) -> Result<()> {
+    let path = pgdata.join("postgresql.conf");
+    File::options()
+        .append(true)
+        .open(&path)
+        .and_then(|mut file| file.write_all(lines.as_bytes()))
+        .with_context(|| format!("could not write {}", path.display()))
+}

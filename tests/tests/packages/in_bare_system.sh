@@ -1,0 +1,51 @@
+# Runs in a bare Debian without a network: the README's commands, then checks. $1 is PostgreSQL's major version.
+set -euo pipefail
+trap 'echo "failed: $BASH_COMMAND" >&2; tail -n 30 /downloads/*.log /var/log/postgresql/* >&2' ERR
+major=$1
+cd /downloads
+export DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8
+echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false";' >/etc/apt/apt.conf.d/unattended
+echo '127.0.0.1 localhost' >/etc/hosts
+
+# systemd does not run here. For `systemctl enable --now UNIT`, this runs the unit's command as the unit's user.
+systemctl() {
+    local file=/lib/systemd/system/${3/@*/@}.service instance=${3#*@}
+    setting() { sed -n "s/%i/$instance/g; s/^$1=//p" "$file"; }
+    install -d -o "$(setting User)" -m "$(setting StateDirectoryMode)" "/var/lib/$(setting StateDirectory)"
+    runuser -u "$(setting User)" -- $(setting ExecStart) >"$3.log" 2>&1 &
+}
+
+query() { runuser -u postgres -- psql --cluster "$major/demo" -Atc "$1"; }
+
+eventually() {
+    local deadline=$((SECONDS + 60))
+    until "$@"; do
+        ((SECONDS < deadline)) || return 1
+        sleep 0.2
+    done
+}
+
+SECONDS=0
+source readme.sh >readme.log
+echo "from apt install to the first answered query: $SECONDS s, without the downloads"
+test -z "$(type -p cc gcc clang rustc || true)"
+
+six_are_healthy() { [ "$(query "SELECT count(*) FROM quorum.segments WHERE state = 'streaming'")" = 6 ]; }
+eventually six_are_healthy
+query 'SELECT node, az, state FROM quorum.segments'
+query 'CREATE TABLE t AS SELECT generate_series(1, 10000) n' >/dev/null
+pg_ctlcluster "$major" demo restart
+query 'SELECT quorum.drop_cache()' >/dev/null
+test "$(query 'SELECT sum(n) FROM t')" = 50005000
+pg_ctlcluster "$major" demo stop
+
+systemctl enable --now quorumd@example
+eventually quorumctl --nodes 127.0.0.1:7110 node status >status.log 2>&1
+zgrep -q pg_upgrade /usr/share/man/man1/quorumctl-volume-upgrade.1.gz
+zgrep -q listen /usr/share/man/man1/quorumd.1.gz
+source /usr/share/bash-completion/completions/quorumctl
+complete -p quorumctl >/dev/null
+
+dpkg --purge pg-quorum-node pg-quorum-client "postgresql-$major-pg-quorum" >purge.log
+test ! -e /etc/quorumd
+test -d /var/lib/quorumd/embedded/az1-1/data/segments
