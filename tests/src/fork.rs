@@ -9,7 +9,7 @@ const CHUNK_PAGES: usize = 128;
 const ALIGNMENT: usize = 4096;
 
 /// Consecutive pages from block 0 on. Growing never moves a page, and memory is used only once pages are written to.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Fork {
     chunks: Vec<Chunk>,
     blocks: usize,
@@ -38,10 +38,12 @@ impl Chunk {
     }
 }
 
-impl Clone for Chunk {
-    fn clone(&self) -> Chunk {
-        let mut copy = Chunk::zeroed();
-        copy.pages_mut().copy_from_slice(self.pages());
+impl Clone for Fork {
+    fn clone(&self) -> Fork {
+        let mut copy = Fork::default();
+        for (block, page) in self.iter().enumerate() {
+            *copy.get_or_extend(block) = *page;
+        }
         copy
     }
 }

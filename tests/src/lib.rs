@@ -28,7 +28,16 @@ use std::time::{Duration, Instant};
 
 /// Whether the tests run at full length.
 pub fn is_full() -> bool {
-    std::env::var_os("PG_QUORUM_TEST_FULL").is_some_and(|value| value != "0" && !value.is_empty())
+    is_set("PG_QUORUM_TEST_FULL")
+}
+
+/// Whether a suite runs only the share that its documentation states (`PG_QUORUM_TEST_SHARE=1`).
+pub fn is_share() -> bool {
+    is_set("PG_QUORUM_TEST_SHARE") && !is_full()
+}
+
+fn is_set(variable: &str) -> bool {
+    std::env::var_os(variable).is_some_and(|value| value != "0" && !value.is_empty())
 }
 
 /// Returns the seed for a suite's decisions, and prints it.

@@ -124,7 +124,11 @@ impl Volume {
                     pages.truncate(*blocks as usize);
                 }
             }
-            MetaChange::RelationDropped { rel } => self.forks.retain(|fork, _| fork.rel != *rel),
+            MetaChange::RelationDropped { rel } => {
+                for fork in ForkNumber::ALL {
+                    self.forks.remove(&RelFork { rel: *rel, fork });
+                }
+            }
             MetaChange::DatabaseCopied { from, to } => self.copy_database(*from, *to),
             MetaChange::DatabaseDropped { database } => {
                 self.forks

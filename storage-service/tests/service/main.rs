@@ -30,3 +30,4 @@ mod six_nodes;
 mod store_conformance;
 mod store_snapshots;
 mod tokens;
+mod versions;

@@ -12,7 +12,7 @@ use wal::Page;
 use crate::replay::{Difference, Mismatch, Replay, first_difference, take_over_unread_bit};
 
 /// `pd_checksum`.
-const CHECKSUM: Range<usize> = 8..10;
+pub const CHECKSUM: Range<usize> = 8..10;
 
 /// A reason why a standby's file may legitimately differ from replayed pages. Any other difference is a mismatch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -6,9 +6,11 @@
 //! with the files of a stock standby that replayed the same WAL. That covers what masks hide (LSNs, hints), what has no
 //! image (the visibility map's implied changes), and transaction state.
 //!
-//! The server runs PostgreSQL's own regression tests, and a workload designed to produce every kind of record.
+//! The server runs PostgreSQL's own regression tests, and a workload designed to produce every kind of record. The share
+//! (`PG_QUORUM_TEST_SHARE=1`) is one run of that workload, with checksums, and the test in `map_forms`.
 
 mod files;
+mod map_forms;
 mod replay;
 mod report;
 mod seeds;
@@ -20,9 +22,10 @@ mod wrong_redo;
 use std::time::Instant;
 
 use deployment::{Settings, workspace_root};
-use pg_quorum_tests::is_full;
 use pg_quorum_tests::volume::Volume;
 use pg_quorum_tests::wal_files::WalFiles;
+use pg_quorum_tests::{is_full, is_share};
+use types::PgMajor;
 use wal::RedoContext;
 
 use files::FinalComparison;
@@ -87,11 +90,6 @@ impl Run {
         files::compare(replay, &self.standby, self.has_checksums)
     }
 
-    /// Runs the workload that produces every kind of record.
-    fn of_workload(name: &str, initdb: &[&str], settings: &Settings) -> Run {
-        Run::new(name, initdb, &workload::settings().and(settings), workload::run)
-    }
-
     /// Runs PostgreSQL's own regression tests, with autovacuum.
     fn of_core_regression(name: &str, initdb: &[&str], settings: &Settings) -> Run {
         Run::new(name, initdb, settings, |servers| {
@@ -137,6 +135,9 @@ impl Run {
 
 #[test]
 fn redo_that_is_wrong_on_purpose_is_noticed() {
+    if is_share() {
+        return println!("not in the share: this tests the comparisons, which are the same for all versions");
+    }
     let run = Run::new("redo-wrong", &[], &workload::settings(), workload::run_quick);
     assert_eq!(run.replay.mismatches, []);
     assert_eq!(run.compare(&run.replay).mismatches, []);
@@ -160,8 +161,7 @@ fn replayed_pages_are_those_of_a_stock_server() {
     // With them, and with checkpoints and hint bits, it is as in production.
     let images = Settings::default()
         .with("full_page_writes", "on")
-        .with("checkpoint_timeout", "30s")
-        .with("wal_compression", "pglz");
+        .with("checkpoint_timeout", "30s");
     let checksums = "--data-checksums";
     let mut coverage = Coverage::default();
     let mut check = |source, run: Run| {
@@ -173,18 +173,36 @@ fn replayed_pages_are_those_of_a_stock_server() {
         // A panic here keeps the run's directory for inspection.
         assert!(mismatches.is_empty(), "{} differences", mismatches.len());
     };
-    check(
-        Source::Workload,
-        Run::of_workload("redo-workload", &[], &Settings::default()),
-    );
-    check(
-        Source::Workload,
-        Run::of_workload("redo-workload-images", &[checksums, "--wal-segsize=1"], &images),
-    );
-    check(
-        Source::CoreRegression,
-        Run::of_core_regression("redo-regression", &[], &bare),
-    );
+    let settings = workload::settings();
+    if is_share() {
+        check(
+            Source::Workload,
+            Run::new("redo-share", &[checksums], &settings, workload::run),
+        );
+    } else {
+        check(
+            Source::Workload,
+            Run::new("redo-workload", &[], &settings, workload::run_with_deep_tree),
+        );
+        let work = if is_full() {
+            workload::run_with_deep_tree
+        } else {
+            workload::run
+        };
+        check(
+            Source::Workload,
+            Run::new(
+                "redo-workload-images",
+                &[checksums, "--wal-segsize=1"],
+                &settings.and(&images),
+                work,
+            ),
+        );
+        check(
+            Source::CoreRegression,
+            Run::of_core_regression("redo-regression", &[], &bare),
+        );
+    }
     // The workload has made every kind of record with images and checksums, and this run takes as long as all others.
     if is_full() {
         check(
@@ -208,7 +226,7 @@ fn new_seeds_for_the_fuzzers() {
     // With wal_level = logical, the records of updates contain whole tuples.
     let replica = workload::settings().with("wal_level", "replica");
     let all = Servers::start("redo-seeds", &checksums, &workload::settings());
-    workload::run(&all);
+    workload::run_with_deep_tree(&all);
     let heap = Servers::start("redo-seeds-replica", &checksums, &replica);
     workload::run_quick(&heap);
     let log = |servers: &Servers| {
@@ -228,6 +246,10 @@ fn new_seeds_for_the_fuzzers() {
         (servers.base().to_owned(), log)
     };
     let seeds = Seeds::collect(&[log(&all), log(&heap)]);
+    let major = all.primary.binaries.major;
+    if major != PgMajor::ALL[0] {
+        return seeds.write_changed(&workspace_root().join("fuzz/seeds"), major);
+    }
     let control_file = all.base().join("global/pg_control");
     seeds.write(&workspace_root().join("fuzz/seeds"), &control_file);
 }

@@ -8,6 +8,8 @@ use pg_quorum_tests::wal_files::WalFiles;
 use types::{BLOCK_SIZE, ForkNumber, Lsn, PageKey};
 use wal::{BlockImage, Page, Record, RedoContext, Rmgr, apply, effects, mask_page, restore_image};
 
+use crate::files::CHECKSUM;
+use crate::map_forms::cleared_bits_difference;
 use crate::steps::Steps;
 use crate::wrong_redo::WrongRedo;
 
@@ -61,8 +63,8 @@ impl fmt::Display for Mismatch {
     }
 }
 
-/// Copies `F_TUPLES_DELETED` (gist.h) from the server's GiST page to ours. Releases up to 15.18 set this flag, 15.20
-/// does not, and none has ever read it. Redo does not know which release wrote the log.
+/// Copies `F_TUPLES_DELETED` (gist.h) from the server's GiST page to ours. 15.18 and 18.6 set this flag, 15.20 and
+/// 17.12 do not, and none has ever read it. Redo does not know which release wrote the log.
 pub fn take_over_unread_bit(ours: &mut Page, theirs: &Page) {
     const PAGE_ID: [u8; 2] = 0xFF81_u16.to_le_bytes();
     const FLAGS_AT: usize = BLOCK_SIZE - 4;
@@ -77,6 +79,9 @@ pub fn take_over_unread_bit(ours: &mut Page, theirs: &Page) {
 
 /// Returns the first byte that differs.
 pub fn first_difference(ours: &Page, theirs: &Page) -> Option<Difference> {
+    if ours == theirs {
+        return None; // much faster than the search
+    }
     let offset = (0..BLOCK_SIZE).find(|at| ours[*at] != theirs[*at])?;
     Some(Difference::Byte {
         offset,
@@ -117,6 +122,16 @@ pub struct Replay {
 impl Replay {
     /// Replays the whole log on `volume`.
     pub fn run(volume: Volume, log: &Log, fault: Option<Fault>) -> Replay {
+        Replay::run_edited(volume, log, fault, |_| {})
+    }
+
+    /// Like [`Replay::run`], but `edit` may change each record before redo sees it.
+    pub fn run_edited(
+        volume: Volume,
+        log: &Log,
+        fault: Option<Fault>,
+        mut edit: impl FnMut(&mut Record<'_>),
+    ) -> Replay {
         let mut replay = Replay {
             volume,
             fault,
@@ -126,7 +141,9 @@ impl Replay {
             let raw = raw.unwrap_or_else(|error| panic!("{error}"));
             let record =
                 Record::decode(&raw, log.files.facts.pg_major).unwrap_or_else(|error| panic!("{error}"));
-            replay.record(&record, &log.ctx);
+            let (mut record, images) = without_check_images(record);
+            edit(&mut record);
+            replay.record(&record, images, &log.ctx);
             let kind = (record.rmgr, record.kind_name());
             *replay
                 .made_by
@@ -140,13 +157,12 @@ impl Replay {
         replay
     }
 
-    fn record(&mut self, record: &Record<'_>, ctx: &RedoContext) {
+    fn record(&mut self, record: &Record<'_>, images: CheckImages<'_>, ctx: &RedoContext) {
         let kind = (record.rmgr, record.kind_name());
         let effects = effects(record, ctx).unwrap_or_else(|error| panic!("{error}"));
         for change in &effects.meta {
             self.volume.change(change);
         }
-        let (record, images) = without_check_images(record);
         let mut count = KindCount {
             records: 1,
             ..KindCount::default()
@@ -156,16 +172,16 @@ impl Replay {
                 continue;
             }
             let page = self.volume.page_mut(effect.key);
-            match apply(&record, &effect.key, page, ctx) {
+            match apply(record, &effect.key, page, ctx) {
                 Ok(()) => {
                     count.pages += 1;
                     if let Some(fault) = self.fault
-                        && fault.redo.spoil(&record, effect.key, page)
+                        && fault.redo.spoil(record, effect.key, page)
                     {
                         self.spoiled.insert(effect.key);
                     }
                 }
-                Err(error) => self.note(&record, effect.key, Difference::Refused(error.to_string())),
+                Err(error) => self.note(record, effect.key, Difference::Refused(error.to_string())),
             }
         }
         count.restored = record
@@ -174,7 +190,7 @@ impl Replay {
             .filter(|block| block.applied_image().is_some())
             .count() as u64;
         for (key, block, image) in images {
-            if self.compare(&record, key, block, &image) {
+            if self.compare(record, key, block, &image) {
                 count.compared += 1;
             }
         }
@@ -193,7 +209,15 @@ impl Replay {
         }
         let mut ours = self.volume.page(key);
         let mut theirs: Page = [0; BLOCK_SIZE];
-        let masked = restore_image(image, &mut theirs)
+        let restored = restore_image(image, &mut theirs);
+        // Every mask hides the LSN and the checksum, and leaves equal pages equal.
+        if restored.is_ok() && ours[CHECKSUM.end..] == theirs[CHECKSUM.end..] {
+            return true;
+        }
+        if let Some(difference) = cleared_bits_difference(record, key, &ours, &theirs) {
+            self.note(record, key, difference);
+        }
+        let masked = restored
             .and_then(|()| mask_page(record.rmgr, &mut theirs, block))
             .and_then(|()| mask_page(record.rmgr, &mut ours, block));
         if self.fault.is_some_and(|fault| fault.masks_hide_special_space) {
@@ -223,10 +247,12 @@ impl Replay {
     }
 }
 
+/// The images that serve only as checks, each with its page's key and block number.
+type CheckImages<'a> = Vec<(PageKey, u32, BlockImage<'a>)>;
+
 /// Returns the record as a server without `wal_consistency_checking` would have written it, and the images that were
 /// removed from it.
-pub fn without_check_images<'a>(record: &Record<'a>) -> (Record<'a>, Vec<(PageKey, u32, BlockImage<'a>)>) {
-    let mut record = record.clone();
+pub fn without_check_images(mut record: Record<'_>) -> (Record<'_>, CheckImages<'_>) {
     let mut images = Vec::new();
     for block in &mut record.blocks {
         if let Some(image) = block.image.take_if(|image| !image.apply) {

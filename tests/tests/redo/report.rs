@@ -10,7 +10,7 @@ use crate::replay::{KindCount, Mismatch, Replay};
 
 /// Kinds that no server with the settings of a compute writes, and why. They can be decoded nevertheless.
 const NEVER_WRITTEN: [(Rmgr, &str, &str); 3] = [
-    (Rmgr::Xlog, "NOOP", "nothing in PostgreSQL 15 writes one"),
+    (Rmgr::Xlog, "NOOP", "nothing in PostgreSQL writes one"),
     (
         Rmgr::Heap,
         "HOT_UPDATE+INIT",

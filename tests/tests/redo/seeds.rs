@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use hostile::{CaseImage, FACTS, RecordCase, as_wal, check_case};
+use hostile::{CaseImage, FACTS, RecordCase, as_wal, check_case, major_bits};
 use pg_quorum_tests::volume::Volume;
 use quorum::segment::{SegmentMeta, encode_meta};
-use types::{BLOCK_SIZE, NodeName, PageKey, SegmentId};
+use types::{BLOCK_SIZE, NodeName, PageKey, PgMajor, SegmentId};
 use wal::{BlockImage, Compression, Page, Record, RedoContext, apply, effects};
 
 use crate::replay::{Log, without_check_images};
@@ -27,6 +27,22 @@ const STREAM_RECORDS: usize = 24;
 const MAX_STREAM_BYTES: usize = 16 << 10;
 /// Number of streams, each with different records.
 const STREAMS: usize = 6;
+
+/// The beginnings of the names of seeds whose format or redo depends on the major version.
+const CHANGED_KINDS: [&str; 12] = [
+    "btree-vacuum",
+    "clog-",
+    "committs-",
+    "gist-delete",
+    "hash-vacuum",
+    "heap-delete-block-1",
+    "heap-update-block-2",
+    "heap-update-block-3",
+    "heap2-prune",
+    "relmap-",
+    "spgist-vacuum-redirect",
+    "transaction-abort",
+];
 
 /// What distinguishes examples of one kind: the number of blocks, flags and the like.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,7 +167,7 @@ impl Seeds {
             let record = Record::decode(&raw, log.files.facts.pg_major).expect("a record");
             let effects = effects(&record, &log.ctx).expect("a record's effects");
             effects.meta.iter().for_each(|change| volume.change(change));
-            let (record, images) = without_check_images(&record);
+            let (record, images) = without_check_images(record);
             self.take_record(&record, &log.ctx, &images);
             for effect in &effects.pages {
                 if effect.extends || volume.existing(effect.key).is_some() {
@@ -181,7 +197,7 @@ impl Seeds {
         let make = || {
             Some(
                 [
-                    &[settings(ctx)],
+                    &[settings(ctx) | major_bits(record.pg_major)],
                     &RecordCase::of_record(record, ctx, None)?.raw().bytes[..],
                 ]
                 .concat(),
@@ -253,7 +269,7 @@ impl Seeds {
 
     /// Replaces the seeds in `directory`. One seed is a control file.
     pub fn write(&self, directory: &Path, control_file: &Path) {
-        let replace = |target, seeds| replace(&directory.join(target), seeds);
+        let replace = |target, seeds| replace(&directory.join(target), None, seeds);
         for (target, examples) in [
             ("apply", &self.apply),
             ("decode", &self.decode),
@@ -279,6 +295,15 @@ impl Seeds {
         );
     }
 
+    /// Replaces the seeds of a later major version, which has only those of [`CHANGED_KINDS`].
+    pub fn write_changed(&self, directory: &Path, major: PgMajor) {
+        for (target, examples) in [("apply", &self.apply), ("decode", &self.decode)] {
+            let mut seeds = examples.files();
+            seeds.retain(|(name, _)| CHANGED_KINDS.iter().any(|kind| name.starts_with(kind)));
+            replace(&directory.join(target), Some(major), seeds);
+        }
+    }
+
     /// Returns streams that each contain some of the kinds of records, at different places in their first page.
     fn streams(&self) -> impl Iterator<Item = (String, Vec<u8>)> {
         let entries: Vec<&Vec<u8>> = self.stream.values().collect();
@@ -295,16 +320,19 @@ impl Seeds {
     }
 }
 
-/// Replaces the seeds in a directory, but keeps findings, which are permanent.
-fn replace(directory: &Path, seeds: Vec<(String, Vec<u8>)>) {
+/// Replaces the seeds in a directory, but keeps findings, which are permanent. The seeds of a later major version
+/// have its number as their extension.
+fn replace(directory: &Path, major: Option<PgMajor>, seeds: Vec<(String, Vec<u8>)>) {
+    let extension = major.map(|major| major.to_string()).unwrap_or_default();
     fs::create_dir_all(directory).expect("make the directory of seeds");
     for entry in fs::read_dir(directory).expect("list the seeds").flatten() {
-        if !entry.file_name().to_string_lossy().starts_with("finding-") {
+        let is_of_version = entry.path().extension().unwrap_or_default() == extension.as_str();
+        if is_of_version && !entry.file_name().to_string_lossy().starts_with("finding-") {
             fs::remove_file(entry.path()).expect("remove an old seed");
         }
     }
     for (name, seed) in seeds {
-        fs::write(directory.join(name), seed).expect("write a seed");
+        fs::write(directory.join(name).with_extension(&extension), seed).expect("write a seed");
     }
 }
 

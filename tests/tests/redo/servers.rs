@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use deployment::{Account, Binaries, Server, Settings, ShutdownMode, capture};
+use pg_quorum_tests::is_full;
 use pg_quorum_tests::ports::free_ports;
 use pg_quorum_tests::postgres_tests::PostgresTests;
 use pg_quorum_tests::scratch::Scratch;
+use pg_quorum_tests::wal_files::WalFiles;
 use postgres::Client;
-use types::{ClusterFacts, Lsn};
+use types::{ClusterFacts, Lsn, PgMajor};
 
 use crate::steps::Steps;
 
@@ -49,7 +51,12 @@ impl Servers {
             primary,
             scratch,
         };
-        servers.primary.initdb(initdb).expect("initdb");
+        let mut options = vec!["--no-sync"];
+        if servers.primary.binaries.major >= PgMajor::V18 {
+            options.push("--no-data-checksums"); // unless a later option asks for them
+        }
+        options.extend(initdb);
+        servers.primary.initdb(&options).expect("initdb");
         servers.tool(
             "pg_resetwal",
             &[
@@ -60,6 +67,8 @@ impl Servers {
         );
         let settings = Settings::local(port, servers.scratch.path())
             .with("fsync", "off")
+            .with("wal_init_zero", "off")
+            .with("jit", "off")
             .with("max_wal_size", "100GB")
             .with("wal_keep_size", "100GB")
             .with("checkpoint_timeout", "1h")
@@ -154,8 +163,21 @@ impl Servers {
         self.psql(script.text);
     }
 
+    /// Runs a script that is about indexes. Most of its log would be images of the tables that it fills and empties. Except
+    /// at full length, these pages are compared only when they are pruned or vacuumed, and in the end.
+    pub fn index_script(&self, script: &Script) {
+        const WITHOUT_HEAP: &str =
+            "-c wal_consistency_checking=heap2,btree,hash,gin,gist,sequence,spgist,brin,generic";
+        self.begin_step(script.name);
+        self.psql_with(if is_full() { "" } else { WITHOUT_HEAP }, script.text);
+    }
+
     /// Runs statements with psql, each as its own transaction.
     pub fn psql(&self, statements: &str) {
+        self.psql_with("", statements);
+    }
+
+    fn psql_with(&self, options: &str, statements: &str) {
         let file = self.scratch.path().join("script.sql");
         std::fs::write(&file, statements).expect("write the script");
         let copy_file = self.scratch.path().join("rows.copy");
@@ -167,7 +189,8 @@ impl Servers {
             .arg(self.primary.uri())
             .arg(format!("--set=copy_file={}", copy_file.display()))
             .arg("--file")
-            .arg(&file);
+            .arg(&file)
+            .env("PGOPTIONS", options);
         capture(&mut psql).expect("the script");
     }
 
@@ -214,6 +237,11 @@ impl Servers {
             catalog_version: number(&text, "Catalog version number") as u32,
             pg_major: self.primary.binaries.major,
         };
+        assert_eq!(
+            WalFiles::since_stop(&self.base, &self.pg_wal()).facts,
+            facts,
+            "our reading of pg_control"
+        );
         (facts, checkpoint(&text))
     }
 

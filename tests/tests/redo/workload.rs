@@ -22,6 +22,8 @@ const HEAP: Script = script!("heap.sql");
 const BTREE: Script = script!("btree.sql");
 const HASH: Script = script!("hash.sql");
 const GIN: Script = script!("gin.sql");
+const GIN_DEEP: Script = script!("gin_deep.sql");
+pub const LONG_MAP: Script = script!("long_map.sql");
 const GIST: Script = script!("gist.sql");
 const SPGIST: Script = script!("spgist.sql");
 const BRIN: Script = script!("brin.sql");
@@ -44,7 +46,7 @@ pub fn settings() -> Settings {
 /// Runs a part of the workload, for tests with many replays.
 pub fn run_quick(servers: &Servers) {
     servers.script(&HEAP);
-    servers.script(&BTREE);
+    servers.index_script(&BTREE);
     servers.begin_step("GiST splits");
     servers.psql(
         "CREATE TABLE corners (at point) WITH (autovacuum_enabled = off);
@@ -54,15 +56,22 @@ pub fn run_quick(servers: &Servers) {
     servers.stop();
 }
 
-/// Runs everything, with a restart under other parameters, a promotion and a crash in between, and stops the server.
+/// Runs [`run`] and a GIN posting tree of three levels, which takes millions of rows.
+pub fn run_with_deep_tree(servers: &Servers) {
+    servers.script(&GIN_DEEP);
+    run(servers);
+}
+
+/// Produces every kind of record, with a restart under other parameters, a promotion and a crash in between, and stops the server.
 pub fn run(servers: &Servers) {
     servers.script(&HEAP);
-    servers.script(&BTREE);
-    servers.script(&HASH);
-    servers.script(&GIN);
-    servers.script(&GIST);
-    servers.script(&SPGIST);
-    servers.script(&BRIN);
+    servers.index_script(&BTREE);
+    servers.script(&LONG_MAP);
+    servers.index_script(&HASH);
+    servers.index_script(&GIN);
+    servers.index_script(&GIST);
+    servers.index_script(&SPGIST);
+    servers.index_script(&BRIN);
     servers.begin_step("GIN from several sessions");
     gin::insert_together(servers);
     servers.begin_step("GIN leaves of an old server");
@@ -81,6 +90,7 @@ pub fn run(servers: &Servers) {
     servers.primary.start().expect("start the primary");
     servers.script(&OTHER);
     bank(servers);
+    clear_map_bits(servers, "cleared");
     servers.begin_step("promotion");
     servers.stop();
     servers.promote();
@@ -108,7 +118,7 @@ fn split_pages_among_checkpoints(servers: &Servers) {
         execute(&mut checkpointer, "CHECKPOINT");
     }
     writer.join().expect("the insertions");
-    servers.psql("ALTER SYSTEM SET full_page_writes = off; SELECT pg_reload_conf(); SELECT pg_sleep(0.5);");
+    servers.psql("ALTER SYSTEM RESET full_page_writes; SELECT pg_reload_conf(); SELECT pg_sleep(0.5);");
 }
 
 /// Does some work on new and old pages at the start of a segment, and begins a new segment after it.
@@ -177,6 +187,24 @@ fn lock_rows_together(servers: &Servers) {
     );
     execute(&mut other, "COMMIT");
     execute(&mut one, "ROLLBACK");
+}
+
+/// Clears bits of a new table's visibility map with every kind of record that can, each on other heap pages.
+pub fn clear_map_bits(servers: &Servers, table: &str) {
+    servers.begin_step("clear_map_bits");
+    servers.psql(&format!(
+        "CREATE TABLE {table} (id int, v text) WITH (fillfactor = 50, autovacuum_enabled = off);
+         ALTER TABLE {table} ALTER v SET STORAGE PLAIN;
+         INSERT INTO {table} SELECT i, repeat('v', 360) FROM generate_series(1, 2000) i;
+         DELETE FROM {table} WHERE id <= 600 AND id % 10 > 0;
+         VACUUM (FREEZE) {table};
+         INSERT INTO {table} SELECT 0, repeat('i', 360) FROM generate_series(1, 60);
+         COPY {table} (id) FROM PROGRAM 'yes 0 | head -n 700';
+         DELETE FROM {table} WHERE id BETWEEN 700 AND 760;
+         UPDATE {table} SET v = 'hot' WHERE id BETWEEN 800 AND 860;
+         UPDATE {table} SET v = repeat('u', 3000) WHERE id BETWEEN 900 AND 1000 AND id % 10 < 3;
+         SELECT FROM {table} WHERE id BETWEEN 1100 AND 1160 FOR UPDATE;"
+    ));
 }
 
 /// Runs small concurrent transactions.

@@ -8,13 +8,13 @@ use wal::{Page, Record, Rmgr};
 use crate::replay::{Difference, Mismatch};
 
 /// Heap blocks per page of the visibility map, with two bits each after the header (`HEAPBLOCKS_PER_PAGE`).
-const HEAP_BLOCKS_PER_MAP_PAGE: u32 = (BLOCK_SIZE as u32 - 24) * 4;
+pub const HEAP_BLOCKS_PER_MAP_PAGE: u32 = (BLOCK_SIZE as u32 - 24) * 4;
 /// `pd_lsn.xrecoff`.
 const LSN_LOW_HALF: Range<usize> = 4..8;
 /// `pd_prune_xid`.
 const PRUNE_XID: Range<usize> = 20..24;
 /// The visibility map's bits.
-const MAP: Range<usize> = 24..BLOCK_SIZE;
+pub const MAP: Range<usize> = 24..BLOCK_SIZE;
 /// `BTPageOpaqueData` ends the page: prev u32 | next u32 | level u32 | flags u16 | cycle id u16.
 const BTREE_LEVEL: Range<usize> = BLOCK_SIZE - 8..BLOCK_SIZE - 4;
 const BTREE_CYCLE_ID: Range<usize> = BLOCK_SIZE - 2..BLOCK_SIZE;

@@ -2,6 +2,8 @@
 
 mod conflict;
 mod prune;
+#[cfg(test)]
+mod tests;
 
 use crate::format::kind::{KindTable, kinds};
 use crate::version::Version;

@@ -1,4 +1,4 @@
--- GIN pages: the entry tree, posting trees of up to three levels, the pending list, and what VACUUM does to each.
+-- GIN pages: the entry tree, posting trees of up to two levels, the pending list, and what VACUUM does to each.
 -- Text that does not compress, about 32 bytes for each of `pieces`.
 CREATE FUNCTION noise(number int, pieces int) RETURNS text IMMUTABLE LANGUAGE sql
   AS $$ SELECT string_agg(md5(number || '/' || piece), '') FROM generate_series(1, pieces) piece $$;
@@ -86,23 +86,6 @@ VACUUM (INDEX_CLEANUP ON) short_of_memory;
 -- The pending list makes posting trees: TIDs that come all at once, more than a new root can hold.
 INSERT INTO pending SELECT i, ARRAY['often'] FROM generate_series(1, 12000) i;
 SELECT gin_clean_pending_list('pending_tags') > 0;
--- A posting tree of three levels from a build: 6.7 million TIDs of rows without columns. New TIDs split full leaves,
--- and with them an inner page that has no room. Then all leaves of an inner page go, and the inner page after them.
-SET wal_consistency_checking = gin;
-CREATE TABLE many () WITH (autovacuum_enabled = off);
-COPY many FROM PROGRAM 'yes "" | head -n 6700000';
-DELETE FROM many WHERE ctid IN (SELECT format('(%s,%s)', leaf + page, place)::tid FROM generate_series(40, 22000, 2500) leaf, generate_series(0, 3) page, generate_series(20, 140) place);
-VACUUM many;
-SET maintenance_work_mem = '256MB';
-CREATE INDEX many_one ON many USING gin ((ARRAY[1])) WITH (fastupdate = off);
-RESET maintenance_work_mem;
-INSERT INTO many SELECT FROM generate_series(1, 4600);
-DELETE FROM many WHERE ctid BETWEEN '(10000,0)' AND '(22500,0)';
-VACUUM (INDEX_CLEANUP ON) many;
-CREATE EXTENSION pageinspect;
-SELECT 1 / count(*) AS an_inner_page_is_deleted FROM generate_series(1, pg_relation_size('many_one') / 8192 - 1) block
-  WHERE (gin_page_opaque_info(get_raw_page('many_one', block))).flags = '{data,deleted}';
-RESET wal_consistency_checking;
 -- Images in place of changes: the first change of a page after a checkpoint.
 ALTER SYSTEM SET full_page_writes = on;
 SELECT pg_reload_conf();
@@ -116,7 +99,7 @@ DELETE FROM ranges WHERE id BETWEEN 100000 AND 160000;
 VACUUM (INDEX_CLEANUP ON) ranges;
 INSERT INTO wide SELECT i, ARRAY[noise(i, 39)] FROM generate_series(1, 200) i;
 SELECT gin_clean_pending_list('pending_tags') > 0;
-ALTER SYSTEM SET full_page_writes = off;
+ALTER SYSTEM RESET full_page_writes;
 SELECT pg_reload_conf();
 SELECT pg_sleep(0.5);
 RESET wal_compression;

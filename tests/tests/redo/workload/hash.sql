@@ -95,6 +95,6 @@ DELETE FROM chained WHERE n % 3 = 0;
 VACUUM (INDEX_CLEANUP ON) chained;
 CHECKPOINT;
 INSERT INTO chained SELECT 7, i FROM generate_series(1, 1500) i;
-ALTER SYSTEM SET full_page_writes = off;
+ALTER SYSTEM RESET full_page_writes;
 SELECT pg_reload_conf();
 SELECT pg_sleep(0.5);

@@ -3,6 +3,7 @@ SET wal_compression = pglz;
 CREATE TABLE plain (id int PRIMARY KEY, k int, v text, w text) WITH (fillfactor = 80, autovacuum_enabled = off);
 CREATE INDEX plain_k ON plain (k);
 INSERT INTO plain SELECT i, i % 50, repeat('x', i % 97), NULL FROM generate_series(1, 4000) i;
+RESET wal_compression;
 -- In one block and to another one, with and without shared prefixes and suffixes, key columns or not.
 UPDATE plain SET v = v || 'tail' WHERE id % 3 = 0;
 UPDATE plain SET v = 'head' || v WHERE id % 7 = 0;
@@ -59,16 +60,14 @@ VACUUM plain;
 INSERT INTO plain SELECT i, 1, 'again' FROM generate_series(90001, 91000) i;
 VACUUM (FREEZE, INDEX_CLEANUP ON) plain;
 TRUNCATE frozen;
--- A map of more than one page, whose tail a truncation clears.
-CREATE TABLE long (v text) WITH (fillfactor = 10, autovacuum_enabled = off, toast_tuple_target = 8160);
-ALTER TABLE long ALTER v SET STORAGE PLAIN;
-INSERT INTO long SELECT repeat('l', 5000) FROM generate_series(1, 33500);
-VACUUM (FREEZE) long;
-UPDATE long SET v = repeat('m', 5000) WHERE ctid IN ('(10,1)', '(33000,1)');
-DELETE FROM long WHERE ctid > '(32800,0)';
-VACUUM long;
-DELETE FROM long WHERE ctid > '(100,0)';
-VACUUM long;
+-- One pass of VACUUM that redirects, removes and freezes tuples of several kinds on the same page, with and without indexes.
+CREATE TABLE mixed (id int PRIMARY KEY, n int, v text) WITH (fillfactor = 40, autovacuum_enabled = off);
+CREATE TABLE mixed_bare (LIKE mixed) WITH (fillfactor = 40, autovacuum_enabled = off);
+SELECT format(statement, name) FROM unnest('{mixed, mixed_bare}'::text[]) name, unnest(ARRAY[
+  'INSERT INTO %1$s SELECT i, 0, nullif(i %% 3, 0) FROM generate_series(1, 600) i;
+   UPDATE %1$s SET n = 1 WHERE id %% 4 = 0; UPDATE %1$s SET n = 2 WHERE id %% 8 = 0;
+   DELETE FROM %1$s WHERE id %% 7 = 0; SELECT FROM %1$s WHERE id %% 5 = 0 FOR SHARE',
+  'VACUUM (FREEZE, INDEX_CLEANUP ON) %s']) WITH ORDINALITY s (statement, step) ORDER BY step \gexec
 -- In-place updates of catalogs.
 ANALYZE;
 VACUUM ANALYZE pg_class;

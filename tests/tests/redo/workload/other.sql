@@ -96,6 +96,6 @@ UPDATE duplicates SET n = n + 1 WHERE k = 1;
 DELETE FROM scattered WHERE id % 10 = 0;
 SELECT count(*) FROM scattered;
 VACUUM scattered;
-ALTER SYSTEM SET full_page_writes = off;
+ALTER SYSTEM RESET full_page_writes;
 SELECT pg_reload_conf();
 SELECT pg_sleep(0.5);

@@ -1,0 +1,107 @@
+//! Nodes, clients and volumes whose versions do not fit together.
+
+use std::fs;
+
+use client::{CallError, NodeStatus, probe};
+use proto::v1;
+use types::{ClusterFacts, PgMajor};
+
+use crate::derived_support::FACTS;
+use crate::six_nodes::Six;
+
+/// Returns a segment's metadata file with one byte changed in both copies, and valid checksums.
+fn with_byte(file: &[u8], at: impl Fn(usize) -> usize, value: u8) -> Vec<u8> {
+    let mut copy = file[..file.len() / 2].to_vec();
+    let length = u32::from_le_bytes(*copy.last_chunk().unwrap()) as usize;
+    copy[at(length)] = value;
+    let crc = crc32c::crc32c(&copy[20..length]);
+    copy[16..20].copy_from_slice(&crc.to_le_bytes());
+    copy.repeat(2)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_node_leaves_a_segment_of_a_later_release_as_it_is() {
+    let mut six = Six::start().await;
+    let end = six.import().await.commit(1).await;
+    six.wait_for_log(0, end).await;
+    let path = six
+        .directory(0)
+        .join(format!("segments/{}/segment.meta", six.segment(0).id()));
+    let mut config = six.config();
+    config.volume = six.segment(0).volume();
+    config.transport.timeouts = client::Timeouts::default();
+    // No peer can repair what gets lost.
+    for index in 0..6 {
+        six.stop_node(index).await;
+    }
+    let original = fs::read(&path).unwrap();
+    let mut status_with = async |file: Vec<u8>| {
+        fs::write(&path, &file).unwrap();
+        six.start_node(0).await;
+        let mut node = probe(&config).await.unwrap().remove(0).outcome.unwrap();
+        six.stop_node(0).await;
+        node.segments.remove(0)
+    };
+    for (file, reason) in [
+        (with_byte(&original, |_| 8, 99), "segment metadata has format 99"),
+        (
+            with_byte(&original, |length| length - 36, 99),
+            "PostgreSQL 99 is not supported",
+        ),
+    ] {
+        let message = status_with(file.clone()).await.message;
+        assert!(
+            message.contains(&format!("needs a newer quorumd: {reason}")),
+            "{message}"
+        );
+        assert_eq!(fs::read(&path).unwrap(), file);
+    }
+    assert_eq!(status_with(original).await.scl, end);
+}
+
+#[test]
+fn a_client_says_which_side_needs_the_upgrade() {
+    let problem = |version, oldest_client_version| {
+        let reply = v1::StatusReply {
+            version,
+            oldest_client_version,
+            ..Default::default()
+        };
+        NodeStatus::try_from(reply)
+            .err()
+            .map(|error| CallError::from(error).to_string())
+    };
+    let own = proto::VERSION;
+    assert!(problem(own - 1, 0).unwrap().ends_with("upgrade quorumd"));
+    assert!(
+        problem(own + 1, own + 1)
+            .unwrap()
+            .ends_with("upgrade the extension and quorumctl")
+    );
+    assert_eq!(problem(own + 1, own), None);
+}
+
+#[test]
+fn an_unknown_major_version_is_named() {
+    let wire = v1::ClusterFacts {
+        pg_major: 99,
+        ..FACTS.into()
+    };
+    let message = ClusterFacts::try_from(wire).unwrap_err().to_string();
+    assert!(
+        message.contains("newer release of pg_quorum: PostgreSQL 99"),
+        "{message}"
+    );
+}
+
+/// Such a node would take the log that a peer offers, and replay it as PostgreSQL 15's.
+#[test]
+fn a_node_of_protocol_version_2_can_read_only_the_facts_of_15() {
+    for pg_major in PgMajor::ALL {
+        let facts = ClusterFacts { pg_major, ..FACTS };
+        let mut wire = v1::ClusterFacts::from(facts);
+        assert_eq!(ClusterFacts::try_from(wire), Ok(facts));
+        wire.wal_segment_bytes = None;
+        assert_eq!(ClusterFacts::try_from(wire).is_ok(), pg_major == PgMajor::V15);
+    }
+}
