@@ -221,6 +221,10 @@ fn a_standby_without_the_extension_follows_the_volume() {
     load.wait_for_progress(100, Duration::from_secs(60));
     // Some of the log is before the LSN of the files, and some is after it.
     sql::execute(&mut client, "DELETE FROM t WHERE id % 5 = 0; TRUNCATE wide");
+    // These are newer than the checkpoint at which the standby starts.
+    for name in ["late", "later"] {
+        sql::execute(&mut client, &format!("BEGIN; PREPARE TRANSACTION '{name}'"));
+    }
     let (standby, printed) = export(&cluster, "standby", port, &flags);
     assert_eq!(printed["is_standby"], true, "{printed}");
     for statement in [
@@ -272,6 +276,10 @@ fn a_standby_without_the_extension_follows_the_volume() {
     same_dump();
 
     assert_eq!(sql::value(&mut client, "SELECT pg_promote()"), "t");
+    assert_eq!(
+        sql::value(&mut client, "SELECT count(*) FROM pg_prepared_xacts"),
+        "3"
+    );
     for statement in ["DELETE FROM later", "COMMIT PREPARED 'kept'", "CHECKPOINT"] {
         sql::execute(&mut client, statement);
     }

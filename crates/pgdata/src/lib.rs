@@ -25,6 +25,7 @@ mod read;
 mod slots;
 mod v15;
 mod v17;
+mod v18;
 mod version;
 mod write;
 

@@ -6,4 +6,5 @@ pub(crate) const VERSION: Version = Version {
     directories: &[],
     // `TwoPhaseFilePath` (twophase.c, 15.18)
     two_phase_file: |xid, _| format!("{xid:08X}"),
+    relkind_offset: 115,
 };

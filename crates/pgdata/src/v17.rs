@@ -1,10 +1,11 @@
-//! The data directory of PostgreSQL 17. That of 18 is the same.
+//! The data directory of PostgreSQL 17.
 
 use crate::version::Version;
 
 pub(crate) const VERSION: Version = Version {
     directories: &["pg_wal/summaries"],
     two_phase_file,
+    relkind_offset: 115,
 };
 
 /// `TwoPhaseFilePath` (twophase.c, 17.12): the name includes how often the counter had wrapped around.

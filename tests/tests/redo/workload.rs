@@ -46,7 +46,6 @@ pub fn settings() -> Settings {
 /// Runs a part of the workload, for tests with many replays.
 pub fn run_quick(servers: &Servers) {
     servers.script(&HEAP);
-    servers.index_script(&BTREE);
     servers.begin_step("GiST splits");
     servers.psql(
         "CREATE TABLE corners (at point) WITH (autovacuum_enabled = off);

@@ -153,19 +153,25 @@ fn install_cargo_fuzz() -> Result<()> {
 /// Creates new seeds with the redo suite's workload on a stock server.
 fn new_seeds() -> Result<ExitCode> {
     crate::setup::install_packages()?;
-    report::step("Creating seeds from the log of a stock server");
-    run(&mut cargo(&[
-        "test",
-        "--release",
-        "--package",
-        "pg-quorum-tests",
-        "--test",
-        "redo",
-        "new_seeds_for_the_fuzzers",
-        "--",
-        "--ignored",
-        "--nocapture",
-    ]))?;
+    for major in types::PgMajor::ALL {
+        crate::setup::install_postgres(major)?;
+        report::step(&format!(
+            "Creating seeds from the log of a stock PostgreSQL {major}"
+        ));
+        run(cargo(&[
+            "test",
+            "--release",
+            "--package",
+            "pg-quorum-tests",
+            "--test",
+            "redo",
+            "new_seeds_for_the_fuzzers",
+            "--",
+            "--ignored",
+            "--nocapture",
+        ])
+        .env(deployment::Binaries::MAJOR_VARIABLE, major.to_string()))?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -52,7 +52,7 @@ impl RelationName {
         let file = |rel| RelFileNode { spc, db, rel };
         let classes: Vec<Class> = rows(layout, file(map.filenode(PG_CLASS)?))
             .iter()
-            .filter_map(|row| Class::read(row))
+            .filter_map(|row| Class::read(layout, row))
             .collect();
         let mapped = match is_shared {
             true => RelationMap::read(&layout.join("global")).oid(rel.rel),
@@ -94,13 +94,13 @@ fn name_of(layout: &Layout, catalog: RelFileNode, oid: u32) -> Option<String> {
 
 impl Class {
     /// `FormData_pg_class` (`pg_class.h`, 15.18).
-    fn read(row: &[u8]) -> Option<Class> {
+    fn read(layout: &Layout, row: &[u8]) -> Option<Class> {
         Some(Class {
             oid: word(row, 0)?,
             name: name(row)?,
             namespace: word(row, 68)?,
             filenode: word(row, 88)?,
-            kind: *row.get(115)?,
+            kind: *row.get(layout.version.relkind_offset)?,
         })
     }
 }
