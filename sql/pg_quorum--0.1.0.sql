@@ -31,6 +31,11 @@ CREATE FUNCTION replica_states(
     OUT holds integer, OUT priority integer, OUT host text, OUT port integer, OUT compute text) RETURNS SETOF record
   LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'replica_states_wrapper';
 
+CREATE FUNCTION archive_state(
+    OUT url text, OUT archived_lsn pg_lsn, OUT archived_at_us bigint, OUT oldest_restore_time_us bigint, OUT bytes bigint,
+    OUT gaps bigint, OUT lag_seconds double precision, OUT verified_at_us bigint, OUT problem text) RETURNS SETOF record
+  LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'archive_state_wrapper';
+
 CREATE FUNCTION counters(OUT name text, OUT value bigint) RETURNS SETOF record
   LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'counters_wrapper';
 
@@ -80,6 +85,15 @@ CREATE VIEW replicas AS
   SELECT r.name, r.state, r.read_point, r.lag_bytes, r.lag_ms, r.holds, r.priority, r.host, r.port, r.compute
     FROM replica_states() r;
 COMMENT ON VIEW replicas IS 'the running read replicas of the volume, as the storage nodes list them';
+
+CREATE VIEW archive AS
+  SELECT a.url, a.archived_lsn,
+         timestamptz 'epoch' + a.archived_at_us::float8 * interval '1 microsecond' AS archived_at,
+         timestamptz 'epoch' + a.oldest_restore_time_us::float8 * interval '1 microsecond' AS oldest_restore_time,
+         a.bytes, a.gaps, a.lag_seconds * interval '1 second' AS lag,
+         timestamptz 'epoch' + a.verified_at_us::float8 * interval '1 microsecond' AS verified_at, a.problem
+    FROM archive_state() a;
+COMMENT ON VIEW archive IS 'the archive of the volume, as the storage nodes report it; empty if they have none';
 
 CREATE VIEW stat AS
   SELECT max(c.value) FILTER (WHERE c.name = 'wal_bytes_shipped') AS wal_bytes_shipped,
@@ -131,7 +145,7 @@ COMMENT ON VIEW latency IS 'waits since the server''s start; bucket n of the his
 -- Everyone may call prewarm, which checks the privilege to read the relation.
 REVOKE ALL ON ALL FUNCTIONS IN SCHEMA @extschema@ FROM PUBLIC;
 GRANT USAGE ON SCHEMA @extschema@ TO PUBLIC;
-GRANT EXECUTE ON FUNCTION volume_state(), segment_states(), healing_states(), replica_states(), counters(), latencies(), cache_state() TO pg_monitor;
+GRANT EXECUTE ON FUNCTION volume_state(), segment_states(), healing_states(), replica_states(), archive_state(), counters(), latencies(), cache_state() TO pg_monitor;
 GRANT EXECUTE ON FUNCTION durable_lsn(), wait_for_lsn(pg_lsn, interval) TO PUBLIC;
 GRANT EXECUTE ON FUNCTION prewarm(regclass, text, bigint, bigint) TO PUBLIC;
-GRANT SELECT ON volume, segments, healing, replicas, stat, cache, latency TO pg_monitor;
+GRANT SELECT ON volume, segments, healing, replicas, archive, stat, cache, latency TO pg_monitor;

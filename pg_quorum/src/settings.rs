@@ -468,7 +468,7 @@ pub fn force() {
     if config::get("archive_mode") != "off" {
         refuse(
             "pg_quorum does not work with archive_mode: the tail of the local log may be cut by a failover",
-            "Set archive_mode to off; the volume is the archive.",
+            "Set archive_mode to off, and start the storage nodes with --archive.",
         );
     }
     if config::get("max_wal_senders") == "0" {

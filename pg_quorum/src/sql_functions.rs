@@ -179,6 +179,42 @@ fn replica_states() -> TableIterator<
     }))
 }
 
+/// Times are microseconds since 1970.
+#[pg_extern]
+#[allow(clippy::type_complexity)] // a row of named columns
+fn archive_state() -> TableIterator<
+    'static,
+    (
+        name!(url, String),
+        name!(archived_lsn, Option<PgLsn>),
+        name!(archived_at_us, Option<i64>),
+        name!(oldest_restore_time_us, Option<i64>),
+        name!(bytes, i64),
+        name!(gaps, i64),
+        name!(lag_seconds, f64),
+        name!(verified_at_us, Option<i64>),
+        name!(problem, Option<String>),
+    ),
+> {
+    TableIterator::new(shared::state().segments.archive().map(|report| {
+        let summary = report.summary;
+        (
+            report.url,
+            summary
+                .archived_lsn
+                .is_valid()
+                .then(|| pg_lsn(summary.archived_lsn)),
+            summary.archived_at_us,
+            summary.oldest_restore_time_us,
+            summary.bytes.cast_signed(),
+            summary.gaps.cast_signed(),
+            report.lag.as_secs_f64(),
+            summary.verified_at_us,
+            report.problem,
+        )
+    }))
+}
+
 #[pg_extern]
 fn counters() -> TableIterator<'static, (name!(name, &'static str), name!(value, i64))> {
     let counters = &shared::state().counters;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -38,6 +38,9 @@ pub struct Ledger {
 struct Shared {
     stop: AtomicBool,
     acknowledged: AtomicU64,
+    /// Each transaction shares it until its outcome is noted.
+    running: RwLock<()>,
+    pause_ms: AtomicU64,
     told: Mutex<Told>,
 }
 
@@ -167,6 +170,19 @@ impl Ledger {
 }
 
 impl Load {
+    /// Makes each client pause before every transaction.
+    pub fn throttle(&self, pause: Duration) {
+        self.shared
+            .pause_ms
+            .store(pause.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Runs `look` while no transaction is under way.
+    pub fn between_transactions<T>(&self, look: impl FnOnce() -> T) -> T {
+        let _alone = self.shared.running.write();
+        look()
+    }
+
     /// Makes the clients leave after their current transaction.
     pub fn ask_to_stop(&self) {
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -244,6 +260,10 @@ impl Session {
             };
             while !self.is_stopped() && !client.is_closed() {
                 seq += 1;
+                std::thread::sleep(Duration::from_millis(
+                    self.shared.pause_ms.load(Ordering::Relaxed),
+                ));
+                let _running = self.shared.running.read();
                 let outcome = self.transaction(&mut client, &statements, seq);
                 self.note((self.number, seq), outcome);
             }

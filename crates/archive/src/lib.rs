@@ -1,1 +1,52 @@
 //! A volume's WAL and snapshots in an object store.
+//!
+//! ```text
+//! <volume>/volume.json                                  whose archive this is, and which key it needs
+//!         /wal/<name>.zst                               a whole WAL segment, under PostgreSQL's name
+//!         /parts/<name>.<from>.<to>.zst                 a range of one that was not complete yet
+//!         /files/<uuid>.<n>                             a piece of a page store's file
+//!         /snapshots/<applied>.<log_from>.<uuid>.open   the manifest, written before the files
+//!         /snapshots/<applied>.<log_from>.<uuid>.json   the same, written after them
+//!         /verified.<uuid>                              left by a verification that found nothing wrong
+//! ```
+//! Invariant: no object is changed, and what a complete snapshot names exists as long as the snapshot does. Any number of
+//! processes may upload and delete at the same time. There is no lease and no catalog. The crate knows nothing of nodes.
+
+mod envelope;
+mod error;
+mod inventory;
+mod location;
+mod manifest;
+mod objects;
+mod read_wal;
+mod restore;
+mod retention;
+mod timestamp;
+mod upload_snapshot;
+mod upload_wal;
+mod verify;
+mod volume;
+
+pub use envelope::ArchiveKey;
+pub use error::{ArchiveError, Result};
+pub use inventory::Inventory;
+pub use location::Location;
+pub use manifest::{ArchivedFile, Manifest, SnapshotName};
+pub use objects::{Object, Objects};
+pub use read_wal::RecordReader;
+pub use restore::{RestorePlan, Target};
+pub use retention::{RETENTION_DAYS, check_clock};
+pub use timestamp::Timestamp;
+pub use upload_snapshot::{LocalSnapshot, Uploaded};
+pub use upload_wal::{DurableWal, UploadedWal};
+pub use verify::Verification;
+pub use volume::{Archive, Identity, VolumeArchive};
+
+/// Runs work that takes a core or the disk for a while, without holding up a node's other tasks.
+fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    use tokio::runtime::{Handle, RuntimeFlavor};
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use quorum::segment::CreateRequest;
-use types::{AzName, Membership, SegmentMember, VolumeId, VolumeName, Way};
+use types::{AzName, Membership, SegmentId, SegmentMember, VolumeId, VolumeName, Way};
 
 use crate::locate::locate;
 use crate::probe::{WaitFor, probe_addresses};
@@ -39,6 +39,18 @@ pub enum CreateError {
 struct Candidate<'a> {
     address: &'a str,
     status: &'a NodeStatus,
+}
+
+impl Candidate<'_> {
+    fn member(&self, segment: SegmentId) -> SegmentMember {
+        SegmentMember {
+            segment,
+            node: self.status.node.clone(),
+            az: self.status.az.clone(),
+            address: self.address.to_owned(),
+            way: Way::Stays,
+        }
+    }
 }
 
 /// Creates a volume without content, under the configured UUID or a random one. The next steps are [`crate::take_volume`],
@@ -82,13 +94,7 @@ pub async fn create_volume(
     let members = chosen
         .iter()
         .zip(all_of(&chosen, created)?)
-        .map(|(node, segment)| SegmentMember {
-            segment,
-            node: node.status.node.clone(),
-            az: node.status.az.clone(),
-            address: node.address.to_owned(),
-            way: Way::Stays,
-        });
+        .map(|(node, segment)| node.member(segment));
     let membership = Membership::first(members.collect());
     let assigned = admins.iter().zip(&membership.members).map(|(admin, member)| {
         admin.assign_segment(CreateRequest {
@@ -100,6 +106,21 @@ pub async fn create_volume(
     });
     all_of(&chosen, join_all(assigned).await)?;
     Ok(volume)
+}
+
+/// Chooses the nodes of a new volume as [`create_volume`] does. The members' segments are placeholders.
+///
+/// # Errors
+/// See [`CreateError`].
+pub async fn choose_nodes(config: &ClientConfig) -> Result<Vec<SegmentMember>, CreateError> {
+    if config.nodes.len() < MEMBERS {
+        return Err(CreateError::TooFewAddresses(config.nodes.len()));
+    }
+    let reports = probe_addresses(config, None, WaitFor::All).await?;
+    Ok(place(&reports)?
+        .iter()
+        .map(|node| node.member(SegmentId::random()))
+        .collect())
 }
 
 /// Deletes the segments of an interrupted attempt to create the configured volume. Returns the name that it had.

@@ -4,6 +4,7 @@
 //! * [`create_volume`], [`import_base`]: create a volume and its first content
 //! * [`VolumeList`], [`locate_volume`], [`delete_volume`]: list volumes, find the members of one, delete one
 //! * [`clone_volume`]: creates a volume that shares the files of another one
+//! * [`Restore`], [`ArchiveWatch`]: create a volume from an archive, and follow the state of an archive
 //! * [`NodeAdmin`]: creates and removes single segments
 //! * [`take_volume`]: takes a volume under a new epoch and returns an [`Attachment`]
 //! * [`renew_volume`]: gets a later epoch for the writer that holds the volume
@@ -19,6 +20,7 @@
 
 mod admin;
 mod appender;
+mod archive_watch;
 mod channel;
 mod clone;
 mod config;
@@ -34,6 +36,7 @@ mod locate;
 mod observe;
 mod pages;
 mod probe;
+mod restore;
 mod slots;
 mod state;
 mod status;
@@ -46,9 +49,10 @@ pub use appender::{
     AppendLimits, Appender, Durability, LaneState, LatencyStats, NoWalSource, SegmentStats, WalBatch,
     WalSource, WalSourceError,
 };
-pub use clone::{CloneError, Cloned, NewClone, clone_volume};
+pub use archive_watch::ArchiveWatch;
+pub use clone::{CloneError, Cloned, NewClone, clone_volume, new_system_identifier};
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
-pub use create::{CreateError, create_volume};
+pub use create::{CreateError, choose_nodes, create_volume};
 pub use delete::{DeleteError, Deleted, delete_volume, running_writer};
 pub use error::CallError;
 pub use heal::{
@@ -60,7 +64,9 @@ pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
 pub use observe::{HeldReadPoint, ObserveError, observe_volume};
 pub use pages::{PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, UnchangedRequest};
 pub use probe::{NodeReport, probe};
+pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::{Attachment, Fenced};
+pub use restore::{Restore, RestoreError};
 pub use slots::{DurableSlots, SlotsError, update_slots};
 pub use state::{
     ImageEvent, ImageReader, StateError, WalChunk, WalReader, compute_image, control_file, read_wal,

@@ -6,8 +6,8 @@ use proto::convert::{history_from_wire, optional_epoch, uuid_from_wire};
 use proto::{WireError, v1};
 use quorum::segment::{ANY_CLUSTER, Holder, SegmentState};
 use types::{
-    AzName, Base, ClusterFacts, Epoch, History, Lsn, Membership, NodeName, Owner, SegmentId, VolumeId,
-    VolumeName,
+    ArchiveReport, AzName, Base, ClusterFacts, Epoch, History, Lsn, Membership, NodeName, Owner, SegmentId,
+    VolumeId, VolumeName,
 };
 
 /// A node's answer to Status.
@@ -76,6 +76,8 @@ pub struct SegmentStatus {
     pub scrub_bytes: u64,
     /// When the last pass ended, in seconds since 1970; 0 if none has.
     pub scrubbed_at: u64,
+    /// `None` if the segment is closed, or is not archived.
+    pub archive: Option<ArchiveReport>,
     pub counters: SegmentCounters,
 }
 
@@ -161,6 +163,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             scrub_bytes: wire.scrub_bytes,
             scrubbed_at: wire.scrubbed_at,
             left_behind: wire.left_behind.into_iter().map(NodeName).collect(),
+            archive: wire.archive.map(Into::into),
             counters: SegmentCounters {
                 log_bytes: wire.log_bytes,
                 page_store_bytes: wire.page_store_bytes,

@@ -23,6 +23,7 @@ mod packages;
 mod postgres_source;
 mod process;
 mod root;
+mod seaweedfs;
 mod server;
 mod settings;
 
@@ -38,5 +39,6 @@ pub use postgres_source::{PostgresSource, pg_isolation_regress, pg_regress};
 pub use process::{descendants, is_alive, is_alive_as, kill, wait_until_gone, wait_until_reaped};
 pub use root::as_root;
 pub use rustix::process::Signal;
+pub use seaweedfs::{SEAWEEDFS_VERSION, seaweedfs, seaweedfs_directory};
 pub use server::{Server, ShutdownMode, StartFailed, uri_of_all};
 pub use settings::Settings;

@@ -115,13 +115,7 @@ impl Layout {
     /// The WAL segment file that holds `lsn`, and the segment's first position (`XLogFileName`).
     pub fn wal_file(&self, lsn: Lsn) -> (PathBuf, Lsn) {
         let segment = lsn.0 / self.wal_segment_bytes;
-        let per_id = 0x1_0000_0000 / self.wal_segment_bytes;
-        let name = format!(
-            "{:08X}{:08X}{:08X}",
-            self.timeline,
-            segment / per_id,
-            segment % per_id
-        );
+        let name = types::wal_file_name(self.timeline, self.wal_segment_bytes, lsn);
         (
             self.join("pg_wal").join(name),
             Lsn(segment * self.wal_segment_bytes),
@@ -131,10 +125,7 @@ impl Layout {
     /// The first position of the WAL segment whose file has this name. `None`: this timeline has no such segment. The
     /// inverse of [`Layout::wal_file`].
     pub fn wal_segment_start(&self, name: &str) -> Option<Lsn> {
-        let number = |digits| u64::from_str_radix(name.get(digits)?, 16).ok();
-        let in_id = number(16..24)?.checked_mul(self.wal_segment_bytes)?;
-        let start = Lsn((number(8..16)? << 32).checked_add(in_id)?);
-        (self.wal_file(start).0.file_name()? == name).then_some(start)
+        types::wal_file_start(self.timeline, self.wal_segment_bytes, name)
     }
 
     pub fn wal_segment_bytes(&self) -> u64 {

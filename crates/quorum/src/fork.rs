@@ -9,7 +9,7 @@
 //! cuts it, and a write quorum has made offers. The clone's segments begin as segments that have accepted a Start.
 
 use types::{
-    Epoch, History, HistoryEntry, Lsn, Membership, NodeName, SegmentId, SegmentMember, VolumeId, Way,
+    Base, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, SegmentId, SegmentMember, VolumeId, Way,
 };
 
 use crate::segment::{Assignment, CompleteBase, Granted, SegmentMeta, StartTarget};
@@ -69,7 +69,7 @@ pub enum ForkError {
     Contradiction(#[from] ChooseError),
 }
 
-/// Whether the volume with this history began as a clone. The writer of a fork's epoch is the clone's UUID.
+/// Whether the volume with this history began as a clone, or was restored. The writer of a fork's epoch is the clone's UUID.
 pub fn is_clone(volume: VolumeId, history: &History) -> bool {
     history
         .entries()
@@ -215,6 +215,47 @@ fn round_down(until: Lsn, log: &ChosenLog, sets: &[Seats<'_>], offers: &[Offer])
         .iter()
         .find(|offer| offer.has_pages_for(until) && offer.reach(&log.history) >= until);
     witness.map(|offer| offer.end).ok_or(ForkError::NoQuorum)
+}
+
+/// Returns the history of archived WAL, and its only epoch. All of that WAL is durable, so its real epochs no longer matter.
+pub fn archived_history(original: VolumeId, base: Base) -> (Epoch, History) {
+    let epoch = Epoch {
+        number: 1,
+        writer: original.0,
+    };
+    (
+        epoch,
+        History::new(vec![HistoryEntry {
+            epoch,
+            start_lsn: base.lsn,
+        }])
+        .expect("one entry is a history"),
+    )
+}
+
+/// Returns the first metadata of a restored segment whose log ends at `end`. It is a clone of the archived volume.
+pub fn restored_meta(
+    formatted: SegmentMeta,
+    assignment: Assignment,
+    original: VolumeId,
+    mut base: CompleteBase,
+    end: Lsn,
+) -> SegmentMeta {
+    let (_, history) = archived_history(original, base.base);
+    let target = StartTarget {
+        history: forked(&history, end, assignment.volume),
+    };
+    base.facts.system_identifier = assignment.system_identifier;
+    SegmentMeta {
+        assignment: Some(assignment),
+        promised: target.epoch(),
+        history,
+        starting: Some(target),
+        base: Some(base),
+        scl: end,
+        vdl: end,
+        ..formatted
+    }
 }
 
 /// Returns `original` up to `lsn`, followed by the fork's epoch.

@@ -8,7 +8,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use tls::TlsFiles;
 
-use crate::commands::{compute, failover, heal, node, pki, replica, volume, wal};
+use crate::commands::{archive, compute, failover, heal, node, pki, replica, volume, wal};
 use crate::invocation::Invocation;
 use crate::output::print_text;
 
@@ -52,6 +52,9 @@ enum Command {
     /// List, create, show, export and delete volumes
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
+    /// Show, verify and try out the archive of a volume
+    #[command(subcommand)]
+    Archive(archive::ArchiveCommand),
     /// Show, replace and drain storage nodes
     #[command(subcommand)]
     Node(node::NodeCommand),
@@ -77,6 +80,17 @@ enum Command {
     /// Write the manual pages into a directory
     #[command(hide = true)]
     ManPages { directory: PathBuf },
+}
+
+impl Command {
+    fn source(&self) -> Option<&archive::Source> {
+        match self {
+            Command::Archive(command) => Some(command.source()),
+            Command::Volume(volume::VolumeCommand::Restore(restore)) => Some(&restore.flags.source),
+            Command::Wal(wal::WalCommand::Fetch(fetch)) => Some(&fetch.source),
+            _ => None,
+        }
+    }
 }
 
 /// Runs `quorumctl` with the command line of the process.
@@ -113,10 +127,16 @@ fn run(cli: &Cli) -> Result<bool> {
         .context("could not start the runtime")?;
     runtime.block_on(async {
         if let Some(volume) = &cli.volume {
-            context.volume = Some(context.resolve_volume(volume).await.context("--volume")?);
+            // An archived volume may no longer be on any node.
+            let found = match cli.command.source().filter(|source| source.is_named()) {
+                Some(source) => source.resolve_volume(volume).await,
+                None => context.resolve_volume(volume).await,
+            };
+            context.volume = Some(found.context("--volume")?);
         }
         match &cli.command {
             Command::Volume(command) => volume::run(&context, command).await,
+            Command::Archive(command) => archive::run(&context, command).await,
             Command::Wal(command) => wal::run(&context, command).await,
             Command::Node(command) => node::run(&context, command).await,
             Command::Compute(command) => compute::run(&context, command).await,

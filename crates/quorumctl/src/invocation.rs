@@ -12,6 +12,7 @@ use crate::known_nodes::KnownNodes;
 use crate::volume_tokens;
 
 /// The options that all commands share.
+#[derive(Clone)]
 pub struct Invocation<'a> {
     pub nodes: Option<&'a str>,
     pub volume: Option<VolumeId>,

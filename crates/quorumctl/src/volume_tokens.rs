@@ -60,3 +60,19 @@ pub fn issue(token: &TokenFile) -> Result<TokenFile> {
     issue_token(&directory(token.path()), &format!("{PREFIX}{volume}"), &claims)?;
     Ok(TokenFile::new(path(token.path(), volume)))
 }
+
+/// Issues a token with which the restore of `new` may read `original`.
+///
+/// # Errors
+/// As for [`issue`].
+pub fn issue_for_restore(token: &TokenFile, original: VolumeId, new: VolumeId) -> Result<TokenFile> {
+    let claims = Claims {
+        volume: original,
+        role: Role::Reader,
+        ..token.claims()?
+    };
+    issue_token(&directory(token.path()), &format!("restore-{new}"), &claims)?;
+    Ok(TokenFile::new(
+        token.path().with_file_name(format!("restore-{new}.token")),
+    ))
+}

@@ -3,6 +3,7 @@
 //! Everything that crosses a crate boundary has one of these types: no bare `u64` stands for a position, an epoch or a
 //! page. The crate contains no I/O, no protocol and no PostgreSQL record layout.
 
+mod archive;
 mod cluster;
 mod content;
 mod epoch;
@@ -12,7 +13,9 @@ mod membership;
 mod page;
 mod pg_major;
 mod volume_name;
+mod wal_file;
 
+pub use archive::{ArchiveReport, ArchiveSummary};
 pub use cluster::{Base, ClusterFacts, VolumeControl, is_wal_segment_size};
 pub use content::ContentItem;
 pub use epoch::{Epoch, History, HistoryEntry, HistoryError, HistoryRest};
@@ -24,3 +27,4 @@ pub use page::{
 };
 pub use pg_major::{PgMajor, UnsupportedMajor};
 pub use volume_name::{InvalidVolumeName, VolumeName};
+pub use wal_file::{wal_file_name, wal_file_start};

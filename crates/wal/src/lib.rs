@@ -31,6 +31,7 @@ mod slru;
 mod splitter;
 #[cfg(test)]
 mod stream_tests;
+mod transaction_time;
 mod v15;
 mod v17;
 mod v18;
@@ -55,4 +56,5 @@ pub use refused::{RecordCheck, RefusedRecord};
 pub use rmgr::Rmgr;
 pub use slru::{SlruRange, SlruTruncation};
 pub use splitter::{RecordRun, WalSplitter};
+pub use transaction_time::transaction_time;
 pub use version::identify;

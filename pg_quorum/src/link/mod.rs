@@ -1,5 +1,6 @@
 //! The link: this server's only way to the storage nodes.
 
+mod archive_watch;
 mod backends_rounds;
 mod backpressure;
 mod epoch_check;
@@ -118,6 +119,11 @@ fn run_replica(state: &'static SharedState, epochs: watch::Sender<Arc<Attachment
         .build()
         .expect("a runtime can be made");
     let outcome = runtime.block_on(async {
+        tokio::spawn(archive_watch::run(
+            state,
+            epochs.subscribe(),
+            settings.transport.clone(),
+        ));
         let link = replica::ReplicaLink::start(state, epochs, settings)?;
         state.set_link(LinkState::Running);
         link.run().await
@@ -138,6 +144,11 @@ fn run_wal_path(
         .build()
         .expect("a runtime can be made");
     let outcome = runtime.block_on(async {
+        tokio::spawn(archive_watch::run(
+            state,
+            epochs.subscribe(),
+            settings.transport.clone(),
+        ));
         let worker = worker::Worker::start(state, epochs, settings.clone(), read_points)?;
         state.set_link(LinkState::Running);
         worker.run().await

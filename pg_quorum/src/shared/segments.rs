@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use client::{CopyProgress, LaneState};
-use types::{AzName, Lsn, Membership, SegmentId, Way};
+use types::{ArchiveReport, AzName, Lsn, Membership, SegmentId, Way};
 
 use super::text::SharedText;
 
@@ -16,6 +16,8 @@ const MAX_ADDRESS_BYTES: usize = 259;
 pub struct SharedSegments {
     /// The current activity of healing. Empty if there is nothing to do.
     pub healing: SharedText<512>,
+    /// The members' report on the archive, as JSON.
+    archive: SharedText<8192>,
     count: AtomicU32,
     rows: [SharedSegment; MAX_SEGMENTS],
 }
@@ -109,6 +111,15 @@ impl SharedSegments {
                 membership.found(SegmentId(segment), &AzName(report.az), &report.address);
             }
         }
+    }
+
+    pub fn publish_archive(&self, report: Option<&ArchiveReport>) {
+        self.archive
+            .set(&serde_json::to_string(&report).unwrap_or_default());
+    }
+
+    pub fn archive(&self) -> Option<ArchiveReport> {
+        serde_json::from_str(&self.archive.get()).ok()
     }
 
     pub fn reports(&self) -> Vec<SegmentStatus> {

@@ -1,6 +1,7 @@
 //! Wire types to domain types and back, one module for each family of messages.
 
 mod admin;
+mod archive;
 mod clone;
 mod common;
 mod content;
@@ -9,6 +10,7 @@ mod segment;
 mod slots;
 mod succession;
 
+pub use archive::{RestoreRequest, RestoreStep};
 pub use clone::CloneRequest;
 pub use common::{history_from_wire, history_to_wire, optional_epoch, uuid_from_wire, uuid_to_wire};
 pub use peer::{PeerAnswer, PeerOffer, PeerQuestion, PullRequest};

@@ -158,6 +158,7 @@ impl From<PeerAnswer> for v1::PeerState {
             scl: answer.scl.0,
             vdl: answer.vdl.0,
             refused: None,
+            archive: None,
             log_begin: answer.log_begin.0,
             membership: answer.membership.map(Into::into),
             heard_epoch: answer.heard.epoch.is_some().then(|| answer.heard.epoch.into()),

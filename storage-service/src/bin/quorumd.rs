@@ -14,7 +14,7 @@ use quorum::write_quorum;
 use serde::Deserialize;
 use storage_service::derived::RedoThreads;
 use storage_service::metrics::Endpoint;
-use storage_service::node::{Node, NodeConfig};
+use storage_service::node::{ArchiveOptions, Node, NodeConfig};
 use tls::{Tls, TlsFiles};
 use token::TokenKeys;
 use tokio::signal::unix::{SignalKind, signal};
@@ -80,6 +80,9 @@ struct Flags {
     #[arg(long, value_name = "FILE")]
     token_key: Option<PathBuf>,
 
+    #[command(flatten)]
+    archive: ArchiveOptions,
+
     /// Treat a silent owner as alive for this long while it starts. A running server sets its own lease.
     #[arg(long, value_name = "MS")]
     lease_ms: Option<u64>,
@@ -92,8 +95,8 @@ struct Flags {
     /// Keep at least this much log, even if nothing needs it.
     #[arg(long, value_name = "BYTES")]
     log_retention_bytes: Option<u64>,
-    /// Keep at most this much log for a member of the volume that is away (default: 16 GB). A member that lacks more is
-    /// left behind and must be replaced. The last tenth of the disk is never used for this.
+    /// Keep at most this much log for a member or an archive that is away (default: 16 GB). A member that lacks more must
+    /// be replaced, and the archive gets a gap. The last tenth of the disk is never used for this.
     #[arg(long, value_name = "BYTES")]
     kept_log: Option<u64>,
     /// Read all log and all pages this often, and mend what is damaged (default: 604800, one week). 0 turns this off.
@@ -120,6 +123,9 @@ struct Flags {
     /// Test only: delay each sync of the log by this much.
     #[arg(long, value_name = "MS")]
     test_append_delay_ms: Option<u64>,
+    /// Test only: close the log's files at this size.
+    #[arg(long, value_name = "BYTES")]
+    test_log_file_bytes: Option<u64>,
     /// Test only: treat the log's disk as full once it holds this many bytes.
     #[arg(long, value_name = "BYTES")]
     test_disk_quota_bytes: Option<u64>,
@@ -154,6 +160,8 @@ struct ConfigFile {
     redo_threads: Option<NonZeroUsize>,
     #[serde(default)]
     skip_record: Vec<String>,
+    #[serde(flatten)]
+    archive: ArchiveOptions,
 }
 
 fn main() -> ExitCode {
@@ -278,6 +286,7 @@ fn nodes(flags: &Flags, file: &ConfigFile) -> anyhow::Result<Vec<NodeConfig>> {
     let redo_threads = flags.redo_threads.or(file.redo_threads);
     let redo_threads = redo_threads.map(RedoThreads::new);
     let skipped_records = skipped_records(flags, file)?;
+    flags.archive.apply(&file.archive, &mut nodes)?;
     for node in &mut nodes {
         node.tls.clone_from(&tls);
         node.token_keys.clone_from(&token_keys);
@@ -309,6 +318,7 @@ fn nodes(flags: &Flags, file: &ConfigFile) -> anyhow::Result<Vec<NodeConfig>> {
         if let Some(delay) = flags.test_append_delay_ms {
             node.log.sync_delay = Duration::from_millis(delay);
         }
+        node.log.file_bytes = flags.test_log_file_bytes.unwrap_or(node.log.file_bytes);
         node.lossy_disk = flags.test_lossy_disk;
         node.disk_quota_bytes = flags
             .test_disk_quota_bytes

@@ -48,8 +48,8 @@ pub use scrub::ScrubProgress;
 pub use settings::DerivedSettings;
 pub(crate) use snapshots::remove_directory;
 pub use snapshots::{
-    CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, OpenSnapshot, Snapshot,
-    SnapshotListing,
+    CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, OpenSnapshot, SNAPSHOT_FORMAT,
+    Snapshot, SnapshotListing,
 };
 pub use state::redo_threads::RedoThreads;
 

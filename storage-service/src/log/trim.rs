@@ -11,7 +11,7 @@ use super::hot_log::HotLog;
 pub struct Needs {
     /// Needed for pages and WAL on this node. Never removed.
     pub own: Lsn,
-    /// Needed by the member that has the least of the log. Kept up to a limit.
+    /// Needed by the member that has the least of the log, or by the archive. Kept up to a limit.
     pub members: Lsn,
     /// Needed by the replication slot that is furthest behind. Kept as long as the disk has room.
     pub slots: Lsn,

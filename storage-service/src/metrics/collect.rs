@@ -323,6 +323,7 @@ impl Collector for Nodes {
                 }
             }
         }
+        super::archive::encode(&mut encoder, readings.iter().map(|it| (&*it.open, &it.labels)))?;
         encode_replicas(&mut encoder, &readings)
     }
 }

@@ -4,6 +4,7 @@
 //! * `collect`: one reading of every node for each scrape, and the metrics' names
 //! * [`endpoint`]: the HTTP endpoint
 
+mod archive;
 mod collect;
 pub mod endpoint;
 pub mod latency;

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use archive::Archive;
 use tls::Tls;
 use token::TokenKeys;
 use types::{AzName, NodeName};
 
+use super::ArchiveSettings;
 use crate::derived::DerivedSettings;
 use crate::log::LogSettings;
 
@@ -35,6 +37,10 @@ pub struct NodeConfig {
     pub keep_retired: Duration,
     /// How far back a clone may begin. If it is zero, no snapshots are kept for that.
     pub backtrack: Duration,
+    /// `None` if volumes are not archived.
+    pub archive: Option<ArchiveSettings>,
+    /// Further archives from which volumes may be restored.
+    pub restore_from: Vec<Archive>,
     pub log: LogSettings,
     pub derived: DerivedSettings,
     /// TLS for connections with clients and peers; `None` for connections in the clear.
@@ -61,6 +67,8 @@ impl NodeConfig {
             keep_unassigned: Duration::from_hours(1),
             keep_retired: Duration::from_hours(24),
             backtrack: Duration::ZERO,
+            archive: None,
+            restore_from: Vec::new(),
             log: LogSettings::default(),
             derived: DerivedSettings::default(),
             tls: None,

@@ -6,6 +6,7 @@
 //! segments/<uuid>/              a segment, complete in itself: volume.json, segment.meta, slots, log/, derived/
 //! segments/<uuid>.tmp/          being filled or removed; never a segment, and removed at the start
 //! retired/<uuid>/               a former member, until it is freed
+//! restoring/<volume>/           a segment that is being restored; it outlasts a restart
 //! ```
 //! A segment appears and disappears by one rename.
 
@@ -24,9 +25,17 @@ const NODE_FILE: &str = "node.json";
 const LABEL_FILE: &str = "volume.json";
 const SEGMENTS: &str = "segments";
 const RETIRED: &str = "retired";
+const RESTORING: &str = "restoring";
 const TEMPORARY: &str = "tmp";
 /// Names that are allowed in a directory that is not a node's yet.
-const HARMLESS_NAMES: [&str; 5] = ["LOCK", "lost+found", "node.json.new", SEGMENTS, RETIRED];
+const HARMLESS_NAMES: [&str; 6] = [
+    "LOCK",
+    "lost+found",
+    "node.json.new",
+    SEGMENTS,
+    RETIRED,
+    RESTORING,
+];
 /// The parts of a segment besides its metadata, which earlier versions kept in the data directory itself.
 const OLD_PARTS: [&str; 5] = ["log", "derived", "slots", "reserve", "segment.meta.new"];
 
@@ -197,7 +206,7 @@ impl DataDir {
         self.read_json(&self.segment(segment).join(LABEL_FILE))
     }
 
-    fn read_json<T: serde::de::DeserializeOwned>(&self, path: &Path) -> Option<T> {
+    pub fn read_json<T: serde::de::DeserializeOwned>(&self, path: &Path) -> Option<T> {
         serde_json::from_slice(&self.disk.read(path).ok()??).ok()
     }
 
@@ -221,6 +230,19 @@ impl DataDir {
 
     pub fn retired(&self, segment: SegmentId) -> PathBuf {
         self.root.join(RETIRED).join(segment.to_string())
+    }
+
+    pub fn restoring(&self, volume: VolumeId) -> PathBuf {
+        self.root.join(RESTORING).join(volume.to_string())
+    }
+
+    /// Returns the volumes whose restore has not been completed, as far as they can be listed.
+    pub fn restores(&self) -> Vec<VolumeId> {
+        self.list(RESTORING)
+            .into_iter()
+            .flatten()
+            .map(|name| VolumeId(name.0))
+            .collect()
     }
 
     pub fn segments(&self) -> io::Result<Vec<SegmentId>> {

@@ -9,8 +9,10 @@
 //! * `scrub`: reads everything periodically, in search of damage
 //! * `copy_slots`: copies the replication slots from peers after a missed save
 //! * `backtrack`: keeps snapshots for clones of earlier moments
+//! * `archiver`: uploads WAL and snapshots to the archive
 //! * this file: starts and stops the node
 
+mod archiver;
 mod backtrack;
 pub mod config;
 mod copy_slots;
@@ -37,6 +39,7 @@ use tonic::service::InterceptorLayer;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 
+pub use archiver::{ArchiveOptions, ArchiveSettings};
 pub use config::NodeConfig;
 pub use data_dir::{DataDirError, DataDirLock, VolumeLabel};
 pub use no_answer::NoAnswer;

@@ -9,8 +9,9 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
-use types::Lsn;
+use types::{Lsn, VolumeName};
 
+use super::archiver::{Archiver, Member, durable_end};
 use super::backtrack::Backtrack;
 use super::{NodeConfig, copy_slots, copy_store, mend, scrub};
 use crate::derived::{Derived, RecordLog};
@@ -33,6 +34,8 @@ pub struct OpenSegment {
     pub derived: Arc<Derived>,
     /// The duration of requests that were answered with pages.
     pub page_request_time: Latency,
+    /// `None` if the segment is not archived.
+    pub archiver: Option<Arc<Archiver>>,
     pub(super) backtrack: Arc<Backtrack>,
     pub(super) clone_permits: Semaphore,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -70,6 +73,7 @@ impl OpenSegment {
         disk: Arc<dyn Disk>,
         dir: &Path,
         config: &NodeConfig,
+        name: Option<VolumeName>,
         unused_for: Duration,
     ) -> Result<OpenSegment, SegmentError> {
         let settings = SegmentSettings {
@@ -97,7 +101,18 @@ impl OpenSegment {
             config.backtrack,
             Arc::clone(segment.log()),
         );
+        let archiver = Archiver::load(config, dir, name).map(Arc::new);
+        if let Some(archiver) = archiver.clone() {
+            // The report keeps the log from being trimmed.
+            Member {
+                archiver,
+                segment: Arc::clone(&segment),
+                derived: Arc::clone(&derived),
+            }
+            .update_report(None);
+        }
         Ok(OpenSegment {
+            archiver,
             backtrack: Arc::new(backtrack),
             segment,
             derived,
@@ -120,6 +135,34 @@ impl OpenSegment {
                 copy_slots::run(segment)
             }),
         ];
+        self.start_archiving("watching the archive", Member::watch);
+        self.start_archiving("archiving WAL", Member::upload_wal);
+        self.start_archiving("archiving snapshots", Member::upload_snapshots);
+    }
+
+    fn start_archiving<T: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        task: fn(Member) -> T,
+    ) {
+        if let Some(archiver) = self.archiver.clone() {
+            let run = move |segment, derived| {
+                task(Member {
+                    archiver: Arc::clone(&archiver),
+                    segment,
+                    derived,
+                })
+            };
+            self.tasks
+                .lock()
+                .push(keep_running(name, &self.segment, &self.derived, run));
+        }
+    }
+
+    pub(super) fn has_archive_work(&self) -> bool {
+        self.archiver
+            .as_ref()
+            .is_some_and(|archiver| archiver.has_work(durable_end(&self.segment)))
     }
 
     pub(super) async fn end_tasks(&self) {
@@ -142,9 +185,12 @@ impl OpenSegment {
         true
     }
 
-    /// Whether closing would forget a lease or damage, or interrupt a repair or a scrub.
+    /// Whether closing would forget a lease or damage, or interrupt a repair, a scrub or archiving.
     pub(super) fn must_stay_open(&self) -> bool {
-        if self.derived.is_scrubbing() || !self.derived.unbuildable_pages(1).is_empty() {
+        if self.has_archive_work()
+            || self.derived.is_scrubbing()
+            || !self.derived.unbuildable_pages(1).is_empty()
+        {
             return true;
         }
         let now = self.segment.now();

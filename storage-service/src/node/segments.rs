@@ -12,6 +12,8 @@ mod add;
 mod clone;
 mod idle;
 mod remove;
+mod restore;
+mod restore_log;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -46,6 +48,8 @@ pub struct Segments {
     entries: RwLock<BTreeMap<SegmentId, Arc<Entry>>>,
     /// The time at which each retired directory was retired, or found at the start.
     retired: Mutex<Vec<(SegmentId, Instant)>>,
+    /// A lock for the directory of each restore that is being worked on.
+    restores: Mutex<BTreeMap<VolumeId, Arc<tokio::sync::Mutex<()>>>>,
     is_draining: AtomicBool,
     is_stopping: AtomicBool,
     /// Held while the node's file is written or a segment is assigned.
@@ -168,6 +172,7 @@ impl Segments {
                     .collect(),
             ),
             is_draining: AtomicBool::new(is_draining),
+            restores: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             administration: Mutex::new(()),
             config,
@@ -298,12 +303,14 @@ impl Segments {
             Condition::Closed(_) => None,
         };
         let (this, unused_for) = (Arc::clone(&self), entry.last_request.lock().elapsed());
+        let name = entry.label.as_ref().and_then(|label| label.name.clone());
         let opened = spawn_blocking(move || {
             this.dir.inspect(segment)?;
             OpenSegment::open(
                 Arc::clone(this.disk()),
                 &this.dir.segment(segment),
                 &this.config,
+                name,
                 unused_for,
             )
             .map_err(|error| error.to_string())

@@ -320,7 +320,8 @@ impl Segment {
         let mut request = tonic::Request::new(v1::PeerQuestion::from(question));
         request.set_timeout(GOSSIP_TIMEOUT);
         let answered = tokio::time::timeout(GOSSIP_TIMEOUT, peer.gossip(request)).await;
-        let reply = answered.ok()?.ok()?.into_inner();
+        let mut reply = answered.ok()?.ok()?.into_inner();
+        let archive = reply.archive.take();
         if let Some(refused) = reply.refused {
             tracing::debug!(%node, peer = %member.node, "gossip refused: {}", refused.message);
             return None;
@@ -335,6 +336,9 @@ impl Segment {
         if answer.sender != member.segment {
             tracing::warn!(%node, peer = %member.node, "segment {} answers in its place", answer.sender);
             return None;
+        }
+        if let Some(report) = archive {
+            self.archive.receive(answer.sender, report.into());
         }
         match answer.report(&history) {
             Some(report) => self.hear(answer.sender, report, answer.log_begin),

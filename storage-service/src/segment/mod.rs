@@ -12,6 +12,7 @@
 
 mod announce;
 mod append;
+mod archive_reports;
 pub mod catch_up;
 mod closed;
 mod control;
@@ -38,6 +39,7 @@ use types::{AzName, History, Lsn, Membership, NodeName, SegmentId, VolumeId};
 use wal::WalLayout;
 
 pub use append::{AppendOutcome, ack_of};
+pub use archive_reports::REPORT_LIFE;
 pub use closed::{ClosedSegment, PeerReports};
 pub use meta_file::{FILE_NAME as META_FILE_NAME, MetaFileError};
 
@@ -114,6 +116,7 @@ pub struct Segment {
     meta: MetaFile,
     slots: SlotsFile,
     pub orders: orders::Orders,
+    pub archive: archive_reports::ArchiveReports,
     view: watch::Sender<LogView>,
     derived: OnceLock<Arc<dyn DerivedState>>,
     /// The last report of each peer.
@@ -199,6 +202,7 @@ impl Segment {
             meta: meta_file,
             slots,
             orders: orders::Orders::default(),
+            archive: archive_reports::ArchiveReports::default(),
             view,
             derived: OnceLock::new(),
             peers: Mutex::new(Vec::new()),

@@ -64,8 +64,8 @@ impl Segment {
         }
     }
 
-    /// Removes log that is not needed by the derived state, a member or a replication slot, and log beyond the limits of
-    /// what is kept for members and slots.
+    /// Removes log that is not needed by the derived state, a member, the archive or a replication slot, and log beyond the
+    /// limits of what is kept for them.
     fn trim_log(&self) {
         let Some(derived) = self.derived.get() else {
             return;
@@ -74,7 +74,7 @@ impl Segment {
         let needs = Needs {
             own: derived.log_floor(),
             slots: self.needed_by_slots(),
-            members: self.needed_by_members(), // last: see `offer_log`
+            members: self.needed_by_archive().min(self.needed_by_members()), // last: see `offer_log`
         };
         if self.log.should_be_shorter(needs.own) {
             derived.hurry();

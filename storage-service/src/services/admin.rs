@@ -131,6 +131,19 @@ fn reply(outcome: Result<(), NoAnswer>) -> Result<Response<v1::AdminReply>, Stat
 #[tonic::async_trait]
 impl Admin for AdminService {
     type CloneSegmentStream = ReceiverStream<Result<v1::CloneReply, Status>>;
+    type RestoreSegmentStream = ReceiverStream<Result<v1::RestoreReply, Status>>;
+
+    async fn restore_segment(
+        &self,
+        request: Request<v1::RestoreRequest>,
+    ) -> Result<Response<Self::RestoreSegmentStream>, Status> {
+        let grant = Grant::of(&request)?;
+        Ok(Response::new(super::restore::serve(
+            Arc::clone(&self.segments),
+            grant,
+            request.into_inner(),
+        )))
+    }
 
     async fn clone_segment(
         &self,

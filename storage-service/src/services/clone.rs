@@ -97,7 +97,7 @@ async fn next(steps: &mut Streaming<v1::CloneStep>) -> Option<Step> {
 }
 
 /// Waits until the segment has the log up to the fork, and has indexed it if it has pages.
-async fn wait_until_ready(clone: &OpenSegment) -> Result<(), NoAnswer> {
+pub(super) async fn wait_until_ready(clone: &OpenSegment) -> Result<(), NoAnswer> {
     let OpenSegment { segment, derived, .. } = clone;
     let has_pages = derived.base().is_some();
     let fork = *segment.subscribe().borrow();

@@ -10,6 +10,7 @@ mod hold;
 mod pages;
 mod peer;
 mod read_gate;
+mod restore;
 mod segment;
 mod slots;
 mod snapshot;

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 
 use super::read_gate::send;
 use super::snapshot;
-use crate::node::{NoAnswer, Segments};
+use crate::node::Segments;
 use crate::segment::Segment;
 use crate::segment::catch_up::CHUNK_BYTES;
 
@@ -47,9 +47,14 @@ impl Peer for PeerService {
             .segments
             .find_for_gossip(&question.context, |closed| closed.progress() > asker)
             .await;
-        let answer = match found.and_then(|open| open.segment.answer_peer(&question).map_err(NoAnswer::from))
-        {
-            Ok(answer) => answer.into(),
+        let state = found.and_then(|open| {
+            Ok(v1::PeerState {
+                archive: open.segment.archive.own().map(Into::into),
+                ..open.segment.answer_peer(&question)?.into()
+            })
+        });
+        let answer = match state {
+            Ok(state) => state,
             Err(error) => v1::PeerState {
                 refused: Some(error.into_refusal()?),
                 ..v1::PeerState::default()

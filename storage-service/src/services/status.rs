@@ -75,6 +75,7 @@ fn open_status(OpenSegment { segment, derived, .. }: &OpenSegment) -> v1::Segmen
         ..machine_status(machine, segment.now())
     });
     v1::SegmentStatus {
+        archive: segment.archive.own().map(Into::into),
         indexed_lsn: stats.indexed.0,
         applied_lsn: stats.applied.0,
         floor_lsn: stats.floor.0,

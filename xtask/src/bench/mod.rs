@@ -1,6 +1,7 @@
 //! `cargo xtask bench`: figures as ratios. Both sides are measured alternately in one run, since a machine's speed
 //! drifts.
 
+mod archive;
 mod attach;
 mod attach_replica;
 mod beside_a_load;
@@ -24,6 +25,7 @@ mod redo_stream;
 mod replica_cost;
 mod replica_redo;
 mod restart;
+mod restore;
 mod rewrite;
 mod scan;
 mod setup;
@@ -46,7 +48,7 @@ use crate::{report, setup as machine};
 pub struct BenchOptions {
     /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, hint-bits, redo-stream, redo-records, ingest,
     /// rewrite, idle-volumes, scan, pointread, cached, cache-size, attach, restart, import, clone, heal, lag,
-    /// replica-redo, replica-cost, attach-replica, failover.
+    /// replica-redo, replica-cost, attach-replica, failover, archive, restore.
     names: Vec<String>,
     /// Use these major versions of PostgreSQL, such as 15,17,18, and compare each one's ratios with those of the first.
     #[arg(long, value_name = "VERSIONS", value_delimiter = ',', default_values_t = [Binaries::locate().major])]
@@ -76,12 +78,21 @@ pub struct BenchOptions {
     /// out.
     #[arg(long, default_value_t = 100_000)]
     tables: u32,
-    /// Import a cluster of this size in the benchmarks import, clone, heal and attach-replica, in GB.
+    /// Import a cluster of this size in the benchmarks import, clone, heal, restore and attach-replica, in GB.
     #[arg(long, default_value_t = 2.0)]
     import_gb: f64,
     /// Measure this many failovers of each kind in the benchmark failover.
     #[arg(long, default_value_t = 50)]
     failovers: u32,
+    /// Shorten a day to this many seconds in the benchmark archive.
+    #[arg(long, default_value_t = 120)]
+    day_seconds: u32,
+    /// Keep the store away for this many seconds of load in the benchmark archive.
+    #[arg(long, default_value_t = 30)]
+    outage_seconds: u32,
+    /// Restore the WAL of this many seconds of pgbench in the benchmark restore.
+    #[arg(long, default_value_t = 60)]
+    wal_seconds: u32,
     /// Create this many volumes in the benchmark idle-volumes.
     #[arg(long, default_value_t = 100)]
     volumes: u32,
@@ -95,7 +106,7 @@ pub struct BenchOptions {
 
 type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 23] = [
+const BENCHMARKS: [(&str, Benchmark); 25] = [
     ("commit", commit::run),
     ("beside-a-load", beside_a_load::run),
     ("wire", wire::run),
@@ -114,6 +125,8 @@ const BENCHMARKS: [(&str, Benchmark); 23] = [
     ("heal", heal::run),
     ("idle-volumes", idle_volumes::run),
     ("clone", clone::run),
+    ("archive", archive::run),
+    ("restore", restore::run),
     ("lag", lag::run),
     ("replica-redo", replica_redo::run),
     ("replica-cost", replica_cost::run),

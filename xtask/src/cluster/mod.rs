@@ -1,5 +1,6 @@
 //! A deployment for manual use: six nodes and a server in one directory.
 
+mod archive;
 mod down;
 mod nodes;
 mod record;

@@ -12,6 +12,7 @@ use deployment::{
 };
 use types::PgMajor;
 
+use super::archive;
 use super::nodes::{NodeState, answering, missing, volume_of};
 use super::record::Record;
 use super::servers::{MOST_REPLICAS, server};
@@ -39,6 +40,10 @@ pub struct UpOptions {
     /// Connect server, nodes and tools in the clear.
     #[arg(long)]
     no_tls: bool,
+    /// Archive all volumes in this folder or bucket, such as s3://BUCKET/PATH, with the credentials of the environment
+    /// [default: none, or that of the existing deployment].
+    #[arg(long, value_name = "DIR|URL")]
+    archive: Option<String>,
     /// Also start this many read replicas, at the ports after the server's.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=i64::from(MOST_REPLICAS)))]
     replicas: u16,
@@ -71,6 +76,9 @@ pub fn up(options: &UpOptions) -> Result<()> {
         .tls
         .then(|| Certificates::make(&layout.pki(), &binaries, &account))
         .transpose()?;
+    if let Some(wanted) = &options.archive {
+        archive::set(&directory, wanted, &nodes, &account)?;
+    }
     start_nodes(
         &layout,
         &nodes,
@@ -196,7 +204,8 @@ fn start_nodes(
         return Ok(());
     }
     report::step("Starting the storage nodes");
-    let flags = certificates.map_or_else(NodeFlags::new, Certificates::node_flags);
+    let mut flags = certificates.map_or_else(NodeFlags::new, Certificates::node_flags);
+    flags.extend(archive::current(&layout.root).map(|url| format!("--archive={url}")));
     if record.processes {
         for node in stopped {
             if let Err(error) = node.start(binaries, account, &flags) {
@@ -414,6 +423,9 @@ fn print_result(
     print_value("bindir", &server.binaries.postgres.display().to_string());
     print_value("nodes", &tools.addresses.join(","));
     print_value("volume", &volume.to_string());
+    if let Some(url) = archive::current(&layout.root) {
+        print_value("archive", &url);
+    }
     if let Some(certificates) = &tools.certificates {
         print_value("tls_ca", &certificates.authority().display().to_string());
         print_value("tls_cert", &certificates.compute().display().to_string());

@@ -8,6 +8,7 @@ mod kept_library;
 mod packages;
 mod postgres_source;
 mod repository;
+mod seaweedfs;
 mod stock_output;
 mod unpacked;
 
@@ -21,6 +22,7 @@ pub use extension_packages::install_extension_packages;
 pub use packages::{install_packages, install_tools};
 pub use postgres_source::prepare_postgres_source;
 pub use repository::source_entries;
+pub use seaweedfs::install_seaweedfs;
 
 /// Installs the system packages and a stock server of this version, as far as they are missing.
 ///

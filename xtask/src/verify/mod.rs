@@ -113,6 +113,9 @@ fn prepare(suite: &Suite) -> Result<()> {
     if suite.needs_postgres_source() {
         setup::prepare_postgres_source(&setup::install_postgres(*major)?)?;
     }
+    if name == "archive" {
+        setup::install_seaweedfs()?;
+    }
     if name == "packages" {
         package::prepare_test()?;
     }

@@ -91,8 +91,7 @@ pub async fn clone_volume(config: &ClientConfig, new: &NewClone) -> Result<Clone
         until: new
             .until
             .map(|until| facts.map_or(until, |facts| WalLayout::new(&facts).end_of_records_below(until))),
-        // PostgreSQL shows it as a bigint.
-        system_identifier: rand::random_range(1 << 62..1 << 63),
+        system_identifier: new_system_identifier(),
         offers: Vec::new(),
         calls: Vec::new(),
         problems: Vec::new(),
@@ -104,6 +103,11 @@ pub async fn clone_volume(config: &ClientConfig, new: &NewClone) -> Result<Clone
             problems: cloning.problems,
         }),
     }
+}
+
+/// Draws the system identifier of a clone or a restored volume. PostgreSQL shows it as a bigint.
+pub fn new_system_identifier() -> u64 {
+    rand::random_range(1 << 62..1 << 63)
 }
 
 struct Cloning<'a> {

@@ -49,6 +49,18 @@ pub struct DirectoryFlags {
     owner: Option<String>,
 }
 
+impl DirectoryFlags {
+    /// Returns the flags for a server that only its own account can reach.
+    pub fn private(pgdata: PathBuf) -> DirectoryFlags {
+        DirectoryFlags {
+            pgdata,
+            port: None,
+            auth: Some("trust".to_owned()),
+            owner: None,
+        }
+    }
+}
+
 pub async fn run(invocation: &Invocation<'_>, command: &ComputeCommand) -> Result<bool> {
     match command {
         ComputeCommand::Create(create) => make(invocation, create).await,

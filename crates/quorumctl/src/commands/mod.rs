@@ -1,5 +1,6 @@
 //! One module for each command.
 
+pub mod archive;
 mod clone;
 pub mod compute;
 mod export;

@@ -8,6 +8,7 @@ use quorum::segment::SegmentState;
 use serde::Serialize;
 use types::{Lsn, PgMajor, Way};
 
+use super::archive::restore::{self, RestoreCommand};
 use super::clone::{self, CloneFlags};
 use super::export::{self, Export};
 use super::node::state_name;
@@ -33,6 +34,11 @@ pub enum VolumeCommand {
         after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume clone --name staging\n  quorumctl --nodes NODES --volume staging compute create -D /var/lib/postgresql/15/staging --port 5433\n\nThe volume's server may keep running. The clone has every commit that was acknowledged before the command. It has no\nreplication slots, and its subscriptions are disabled."
     )]
     Clone(CloneFlags),
+    /// Create a new volume from an archive, as of any moment, and print its UUID
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES volume restore --from s3://backups/pg --volume shop --time '2026-03-01 14:30:00+01' --name before\n\nThe original may keep running, or may be gone. The new volume has no replication slots, and its subscriptions are\ndisabled. If the restore breaks off, the same command continues it."
+    )]
+    Restore(RestoreCommand),
     /// Delete a volume and all of its data
     #[command(
         after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume delete\n\nThe volume's writer must be stopped. The exit status is 1 if a member could not be deleted: repeat the command when\nits node is back."
@@ -61,6 +67,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &VolumeCommand) -> Result
         VolumeCommand::Create(create) => volumes::create(invocation, create).await,
         VolumeCommand::Delete(delete) => volumes::delete(invocation, delete).await,
         VolumeCommand::Clone(flags) => clone::run(invocation, flags).await,
+        VolumeCommand::Restore(command) => restore::run(invocation, command).await,
         VolumeCommand::Show => show(invocation).await,
         VolumeCommand::Export(export) => export::run(invocation, export).await,
         VolumeCommand::Upgrade(flags) => upgrade::run(invocation, flags).await,

@@ -11,11 +11,12 @@ use client::{observe_volume, read_wal};
 use pgdata::Layout;
 use types::VolumeId;
 
+use super::archive::Source;
 use crate::invocation::Invocation;
 
 #[derive(Subcommand, Debug)]
 pub enum WalCommand {
-    /// Copy a WAL segment file from the nodes, as the restore_command of a stock PostgreSQL server
+    /// Copy a WAL segment file from the nodes, or from an archive with --from, as the restore_command of a stock PostgreSQL server
     #[command(
         after_help = "Example, in postgresql.conf:\n  restore_command = 'quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 wal fetch %f \"%p\"'\n\nThe last segment is filled with zeros after the durable end of the log. The exit status is 1 if the volume does not\nhave the file, if the nodes no longer keep it, or if they do not answer."
     )]
@@ -28,12 +29,30 @@ pub struct Fetch {
     name: String,
     /// The path to write it to
     path: PathBuf,
+    #[command(flatten)]
+    pub source: Source,
 }
 
 pub async fn run(invocation: &Invocation<'_>, command: &WalCommand) -> Result<bool> {
     match command {
+        WalCommand::Fetch(wanted) if wanted.source.is_named() => fetch_archived(invocation, wanted).await,
         WalCommand::Fetch(wanted) => fetch(invocation, wanted).await,
     }
+}
+
+async fn fetch_archived(invocation: &Invocation<'_>, wanted: &Fetch) -> Result<bool> {
+    let Some(wal) = wanted
+        .source
+        .open(invocation)
+        .await?
+        .wal_file(&wanted.name)
+        .await?
+    else {
+        eprintln!("quorumctl: the archive does not have the file {}", wanted.name);
+        return Ok(false);
+    };
+    fs::write(&wanted.path, wal).with_context(|| format!("could not write {}", wanted.path.display()))?;
+    Ok(true)
 }
 
 async fn fetch(invocation: &Invocation<'_>, wanted: &Fetch) -> Result<bool> {

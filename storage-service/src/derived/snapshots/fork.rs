@@ -7,7 +7,9 @@ use types::Lsn;
 use super::Snapshot;
 use super::make::fill_root;
 use crate::derived::background::cleanup::{DELETIONS_PER_BATCH, END_OF_KEYS};
-use crate::derived::content::import::current_store;
+use crate::derived::content::import::{
+    COPY_PREFIX, current_store, io_error, make_directory, replace_current, sync_directory,
+};
 use crate::derived::engine::{open_store, recover};
 use crate::derived::state::meta_key::{MetaKey, VolumeItem, encode_value};
 use crate::derived::store::{PageStore, Space, StoreBatch};
@@ -24,6 +26,33 @@ impl OpenSnapshot {
     pub fn open(root: &Path, settings: &DerivedSettings) -> Result<OpenSnapshot, DerivedError> {
         let missing = || DerivedError::Damaged(format!("{} has no page store", root.display()));
         open_store(&current_store(root)?.ok_or_else(missing)?, settings).map(OpenSnapshot)
+    }
+
+    /// Moves the files of a page store into `root`, unless an earlier call has done that, and opens them.
+    ///
+    /// # Errors
+    /// As for [`OpenSnapshot::open`].
+    pub fn adopt(
+        files: &Path,
+        root: &Path,
+        settings: &DerivedSettings,
+    ) -> Result<OpenSnapshot, DerivedError> {
+        let name = format!("{COPY_PREFIX}restored");
+        make_directory(root)?;
+        if !root.join(&name).exists() {
+            std::fs::rename(files, root.join(&name)).map_err(|error| io_error("moving", files, &error))?;
+        }
+        sync_directory(root)?;
+        replace_current(root, &name)?;
+        OpenSnapshot::open(root, settings)
+    }
+
+    /// Returns the snapshot's place in the log.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn place(&self) -> Result<Snapshot, DerivedError> {
+        Snapshot::of(self.0.view().as_ref())
     }
 
     /// Fills the new directory `root` with the same snapshot.

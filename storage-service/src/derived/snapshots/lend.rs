@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use types::Lsn;
 use uuid::Uuid;
 
-use super::{ListedFile, SnapshotListing, remove_directory};
+use super::{ListedFile, Snapshot, SnapshotListing, remove_directory};
 use crate::derived::content::import::{io_error, make_directory};
 use crate::derived::{Derived, DerivedError};
 use crate::log::DiskPressure;
@@ -108,12 +108,28 @@ impl Derived {
         id: Uuid,
         log_begin: Lsn,
     ) -> Result<SnapshotListing, DerivedError> {
-        let snapshot = self.snapshot_store(directory)?;
+        let (snapshot, listing) = self.listed_snapshot(directory, id)?;
         snapshot
             .check_log(log_begin)
             .inspect_err(|_| self.request_coalescing())?;
-        SnapshotListing::of(directory, id, snapshot.applied)
-            .map_err(|error| io_error("reading", directory, &error))
+        Ok(listing)
+    }
+
+    /// Creates `directory` as a snapshot of the page store, and lists its files.
+    ///
+    /// # Errors
+    /// There are no pages, or the disk fails. The caller then removes `directory`.
+    pub fn listed_snapshot(
+        &self,
+        directory: &Path,
+        id: Uuid,
+    ) -> Result<(Snapshot, SnapshotListing), DerivedError> {
+        let snapshot = self.snapshot_store(directory)?;
+        let listing = SnapshotListing::of(directory, id, snapshot.applied);
+        Ok((
+            snapshot,
+            listing.map_err(|error| io_error("reading", directory, &error))?,
+        ))
     }
 
     /// Returns a snapshot that was made for a peer.

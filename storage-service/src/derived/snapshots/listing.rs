@@ -11,7 +11,7 @@ use types::Lsn;
 use uuid::Uuid;
 
 /// The engine whose files a snapshot consists of.
-const FORMAT: &str = "fjall 3";
+pub const FORMAT: &str = "fjall 3";
 const MAX_PATH_BYTES: usize = 128;
 
 /// The description of a snapshot for a peer that copies it.

@@ -42,6 +42,15 @@ impl Segments {
     /// # Errors
     /// `NoSpace` if the node is draining or has too little room, or the disk fails.
     pub fn add_empty(&self, label: &VolumeLabel, needed_bytes: u64) -> Result<SegmentId, NoAnswer> {
+        self.check_room(needed_bytes)?;
+        self.add(label, |dir, segment| {
+            let meta = SegmentMeta::formatted(self.config.name.clone(), segment);
+            Segment::format(&**self.disk(), dir, &meta)
+        })
+    }
+
+    /// Checks that the node takes a new segment of this size. Blocks.
+    pub(super) fn check_room(&self, needed_bytes: u64) -> Result<(), NoAnswer> {
         if self.is_draining() {
             return Err(self.refuse(Refusal::NoSpace, "is draining and takes no new segments"));
         }
@@ -61,10 +70,7 @@ impl Segments {
             );
             return Err(self.refuse(Refusal::NoSpace, &lack));
         }
-        self.add(label, |dir, segment| {
-            let meta = SegmentMeta::formatted(self.config.name.clone(), segment);
-            Segment::format(&**self.disk(), dir, &meta)
-        })
+        Ok(())
     }
 
     /// Adds a closed segment under a new UUID. `fill` gets an empty directory under a temporary name, and must sync what it

@@ -1,4 +1,4 @@
-//! The task that closes idle segments, opens them when their scrub is due, and frees unassigned and retired ones.
+//! The task that closes idle segments, opens them for their scrub or their archive, and frees what has been abandoned.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,20 +7,27 @@ use tokio::task::spawn_blocking;
 
 use super::{Condition, Entry, Removal, Segments};
 use crate::node::NoAnswer;
+use crate::node::archiver::Archiver;
 use crate::node::backtrack::Backtrack;
 
 /// How often to check the segments.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How many segments may be open only because of their scrub.
 const OPEN_FOR_SCRUB: usize = 2;
+/// How many segments to open at a time because their archive is behind.
+const OPEN_FOR_ARCHIVE: usize = 8;
 
 impl Segments {
     /// Runs until the task is aborted.
     pub(in crate::node) async fn sweep(self: Arc<Self>) {
-        let mut scrubbed = Vec::new();
+        let (mut scrubbed, mut archiving, this) = (Vec::new(), Vec::new(), Arc::clone(&self));
+        let mut unarchived = spawn_blocking(move || this.unarchived())
+            .await
+            .unwrap_or_default();
         loop {
             tokio::time::sleep(INTERVAL).await;
             self.open_for_scrub(&mut scrubbed).await;
+            self.open_for_archive(&mut unarchived, &mut archiving).await;
             for entry in self.entries() {
                 let segment = entry.segment;
                 if let Err(problem) = self.sweep_segment(entry).await {
@@ -29,6 +36,7 @@ impl Segments {
             }
             let this = Arc::clone(&self);
             let free = move || {
+                this.free_abandoned_restores();
                 this.free_retired(if this.is_short_of_room() {
                     Duration::ZERO
                 } else {
@@ -38,6 +46,28 @@ impl Segments {
             if let Err(error) = spawn_blocking(free).await {
                 tracing::error!(node = %self.config.name, "freeing retired segments has failed: {error}");
             }
+        }
+    }
+
+    /// Returns the closed segments whose archive is behind. Only a restart leaves them so. Blocks.
+    fn unarchived(&self) -> Vec<Arc<Entry>> {
+        let mut entries = self.entries();
+        entries.retain(|entry| match entry.condition() {
+            Condition::Closed(closed) => Archiver::load(&self.config, &self.dir.segment(entry.segment), None)
+                .is_some_and(|archiver| archiver.has_work(closed.progress().scl)),
+            _ => false,
+        });
+        entries
+    }
+
+    /// Opens the next of the `waiting` segments. `opened` has those that are catching up with their archive.
+    async fn open_for_archive(self: &Arc<Self>, waiting: &mut Vec<Arc<Entry>>, opened: &mut Vec<Arc<Entry>>) {
+        opened.retain(|entry| matches!(entry.condition(), Condition::Open(open) if open.has_archive_work()));
+        if opened.len() < OPEN_FOR_ARCHIVE
+            && let Some(entry) = waiting.pop()
+            && self.open(Arc::clone(&entry)).await.is_ok()
+        {
+            opened.push(entry);
         }
     }
 

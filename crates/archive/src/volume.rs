@@ -1,0 +1,306 @@
+//! An archive, and the part of it that belongs to one volume.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use types::{Base, ClusterFacts, VolumeId, VolumeName, is_wal_segment_size};
+
+use crate::inventory::wal_name;
+use crate::location::RealStore;
+use crate::manifest::StoredManifest;
+use crate::{ArchiveError, ArchiveKey, Inventory, Location, Objects, Result, blocking, envelope};
+
+/// The version of the layout and of the envelopes.
+const FORMAT: u32 = 1;
+
+/// A store with the archives of any number of volumes.
+#[derive(Clone, Debug)]
+pub struct Archive {
+    /// The location, for messages and comparisons.
+    pub url: String,
+    objects: Arc<dyn Objects>,
+    pub(crate) key: Option<ArchiveKey>,
+    counters: Arc<Counters>,
+}
+
+#[derive(Debug, Default)]
+struct Counters {
+    requests: AtomicU64,
+    sent_bytes: AtomicU64,
+}
+
+/// The description of an archived volume. It never changes, and is not encrypted.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Identity {
+    pub volume: VolumeId,
+    pub name: Option<VolumeName>,
+    pub base: Base,
+    pub facts: ClusterFacts,
+}
+
+impl Identity {
+    fn describes(&self, volume: VolumeId) -> bool {
+        self.volume == volume && is_wal_segment_size(self.facts.wal_segment_bytes)
+    }
+}
+
+/// The content of `volume.json`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Claim {
+    format: u32,
+    identity: Identity,
+    key_fingerprint: Option<String>,
+}
+
+/// The archive of one volume. Names of objects are relative to its folder.
+#[derive(Clone, Debug)]
+pub struct VolumeArchive {
+    pub(crate) archive: Archive,
+    pub identity: Identity,
+}
+
+fn claim_name(volume: VolumeId) -> String {
+    format!("{volume}/volume.json")
+}
+
+impl Archive {
+    pub fn new(url: String, objects: Arc<dyn Objects>, key: Option<ArchiveKey>) -> Archive {
+        Archive {
+            url,
+            objects,
+            key,
+            counters: Arc::default(),
+        }
+    }
+
+    /// Prepares the use of a real store, without a request. The file of credentials overrides the environment.
+    ///
+    /// # Errors
+    /// A file cannot be read, or a setting is invalid.
+    pub fn at(location: &Location, credentials: Option<&Path>, key: Option<&Path>) -> Result<Archive> {
+        let store = Arc::new(RealStore::new(location, credentials)?);
+        Ok(Archive::new(
+            location.to_string(),
+            store,
+            key.map(ArchiveKey::read).transpose()?,
+        ))
+    }
+
+    /// Returns the same archive with counters of its own.
+    #[must_use]
+    pub fn counted_separately(&self) -> Archive {
+        Archive {
+            counters: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    pub fn requests(&self) -> u64 {
+        self.counters.requests.load(Ordering::Relaxed)
+    }
+
+    pub fn sent_bytes(&self) -> u64 {
+        self.counters.sent_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the store, for one request.
+    pub(crate) fn request(&self) -> &dyn Objects {
+        self.counters.requests.fetch_add(1, Ordering::Relaxed);
+        &*self.objects
+    }
+
+    /// Lists the volumes whose description can be read.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn volumes(&self) -> Result<Vec<Identity>> {
+        let mut volumes = Vec::new();
+        for folder in self.request().folders().await? {
+            let Ok(uuid) = folder.parse() else { continue };
+            match self.read_claim(VolumeId(uuid)).await {
+                Ok(claim) => volumes.push(claim.identity),
+                Err(error) if error.is_temporary() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(volumes)
+    }
+
+    /// Opens a volume's archive for reading.
+    ///
+    /// # Errors
+    /// The store fails or does not have the volume, or the key is not the volume's.
+    pub async fn open(&self, volume: VolumeId) -> Result<VolumeArchive> {
+        match self.read_claim(volume).await {
+            Err(lost @ (ArchiveError::Missing(_) | ArchiveError::Damaged { .. })) => {
+                self.open_by_manifest(volume, lost).await
+            }
+            claim => self.open_by_claim(claim?),
+        }
+    }
+
+    /// Fails with `lost` if there are objects, but no manifest that can be read.
+    async fn open_by_manifest(&self, volume: VolumeId, lost: ArchiveError) -> Result<VolumeArchive> {
+        let objects = self.request().list(&volume.to_string()).await?;
+        for (name, _) in objects.iter().filter(|(name, _)| name.contains("/snapshots/")) {
+            if let Ok(json) = envelope::open(self.key.as_ref(), name, self.request().get(name).await?)
+                && let Ok(StoredManifest { identity, .. }) = serde_json::from_slice(&json)
+                && identity.describes(volume)
+            {
+                return Ok(VolumeArchive {
+                    archive: self.clone(),
+                    identity,
+                });
+            }
+        }
+        Err(if objects.is_empty() {
+            ArchiveError::NoVolume(volume)
+        } else {
+            lost
+        })
+    }
+
+    fn open_by_claim(&self, claim: Claim) -> Result<VolumeArchive> {
+        if claim.key_fingerprint != self.key.as_ref().map(ArchiveKey::fingerprint) {
+            return Err(claim
+                .key_fingerprint
+                .map_or(ArchiveError::NotEncrypted, ArchiveError::KeyNeeded));
+        }
+        Ok(VolumeArchive {
+            archive: self.clone(),
+            identity: claim.identity,
+        })
+    }
+
+    /// Opens a volume's archive for writing, if it has been begun and has its `volume.json`. This takes one request.
+    ///
+    /// # Errors
+    /// As for [`Archive::open`], or the folder belongs to another volume with the same UUID.
+    pub async fn claimed(&self, identity: &Identity) -> Result<Option<VolumeArchive>> {
+        match self.read_claim(identity.volume).await {
+            Err(ArchiveError::Missing(_)) => Ok(None),
+            claim => self.open_by_claim(claim?)?.owned_by(identity).map(Some),
+        }
+    }
+
+    /// Opens a volume's archive for writing. It begins one, or replaces a lost `volume.json`, if necessary.
+    ///
+    /// # Errors
+    /// As for [`Archive::claimed`].
+    pub async fn claim(&self, identity: &Identity) -> Result<VolumeArchive> {
+        if let Some(claimed) = self.claimed(identity).await? {
+            return Ok(claimed);
+        }
+        match self.open(identity.volume).await {
+            Err(ArchiveError::NoVolume(_)) => {}
+            opened => drop(opened?.owned_by(identity)?),
+        }
+        let key_fingerprint = self.key.as_ref().map(ArchiveKey::fingerprint);
+        let claim = Claim {
+            format: FORMAT,
+            identity: identity.clone(),
+            key_fingerprint,
+        };
+        let name = claim_name(identity.volume);
+        let json = serde_json::to_vec_pretty(&claim).map_err(std::io::Error::from)?;
+        self.request()
+            .create(&name, envelope::seal(None, &name, json)?)
+            .await?;
+        self.claimed(identity).await?.ok_or(ArchiveError::Missing(name))
+    }
+
+    pub(crate) async fn read_claim(&self, volume: VolumeId) -> Result<Claim> {
+        let name = claim_name(volume);
+        let json = envelope::open(None, &name, self.request().get(&name).await?)?;
+        let claim: Claim =
+            serde_json::from_slice(&json).map_err(|error| ArchiveError::damaged(&name, error))?;
+        if claim.format != FORMAT {
+            return Err(ArchiveError::Settings(format!(
+                "unknown format {} of the archive: expected {FORMAT}",
+                claim.format
+            )));
+        }
+        if !claim.identity.describes(volume) {
+            return Err(ArchiveError::damaged(&name, "it does not describe this volume"));
+        }
+        Ok(claim)
+    }
+}
+
+impl VolumeArchive {
+    pub fn url(&self) -> &str {
+        &self.archive.url
+    }
+
+    fn owned_by(self, owner: &Identity) -> Result<VolumeArchive> {
+        let Identity {
+            volume, base, facts, ..
+        } = self.identity;
+        if (base, facts) != (owner.base, owner.facts) {
+            return Err(ArchiveError::OtherVolume {
+                volume,
+                system_identifier: facts.system_identifier,
+            });
+        }
+        Ok(self)
+    }
+
+    /// Lists all objects.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn inventory(&self) -> Result<Inventory> {
+        // The snapshots come first, so that the second listing has everything that they name.
+        let mut inventory = self.list("snapshots").await?;
+        for (name, object) in self.list("").await?.objects {
+            if !name.starts_with("snapshots/") {
+                inventory.insert(name, object);
+            }
+        }
+        // A listing may miss an object that is created meanwhile, and still show a later one.
+        if !inventory.gaps().is_empty() {
+            let listed_end = inventory.end();
+            for (&(start, end), object) in self.list("").await?.wal.range(..(listed_end, listed_end)) {
+                inventory.insert(wal_name(&self.identity.facts, &(start..end)), *object);
+            }
+        }
+        Ok(inventory)
+    }
+
+    pub(crate) async fn list(&self, folder: &str) -> Result<Inventory> {
+        let (mut inventory, prefix) = (Inventory::new(self.identity.facts), self.full_name(""));
+        for (name, object) in self.archive.request().list(&self.full_name(folder)).await? {
+            if let Some(name) = name.strip_prefix(&prefix) {
+                inventory.insert(name.to_owned(), object);
+            }
+        }
+        Ok(inventory)
+    }
+
+    pub(crate) fn full_name(&self, name: &str) -> String {
+        format!("{}/{name}", self.identity.volume)
+    }
+
+    pub(crate) async fn create(&self, name: &str, content: Vec<u8>) -> Result<bool> {
+        let name = self.full_name(name);
+        let sealed = blocking(|| envelope::seal(self.archive.key.as_ref(), &name, content))?;
+        self.archive
+            .counters
+            .sent_bytes
+            .fetch_add(sealed.len() as u64, Ordering::Relaxed);
+        self.archive.request().create(&name, sealed).await
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Bytes> {
+        let name = self.full_name(name);
+        let stored = self.archive.request().get(&name).await?;
+        blocking(|| envelope::open(self.archive.key.as_ref(), &name, stored))
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<()> {
+        self.archive.request().delete(&self.full_name(name)).await
+    }
+}

@@ -1,0 +1,54 @@
+//! Asks the members of a volume for the state of its archive.
+
+use types::{ArchiveReport, Membership, VolumeId};
+
+use crate::Transport;
+use crate::channel::NodeClient;
+use crate::probe::{WaitFor, probe_nodes};
+
+/// Connections to the members, which are kept from one query to the next.
+#[derive(Default)]
+pub struct ArchiveWatch {
+    nodes: Vec<NodeClient>,
+}
+
+impl ArchiveWatch {
+    /// Returns the newest report, with the problem of any member. `None` if no member that answers archives the volume.
+    pub async fn query(
+        &mut self,
+        volume: VolumeId,
+        membership: &Membership,
+        transport: &Transport,
+    ) -> Option<ArchiveReport> {
+        let addresses = || membership.members.iter().map(|member| &member.address);
+        if !self.nodes.iter().map(|node| &node.address).eq(addresses()) {
+            self.nodes = addresses()
+                .filter_map(|address| NodeClient::new(address, transport).ok())
+                .collect();
+        }
+        let answers = probe_nodes(&self.nodes, Some(volume), &transport.timeouts, WaitFor::Most).await;
+        let members = answers
+            .iter()
+            .flat_map(|answer| answer.segments())
+            .filter(|status| membership.member(status.segment).is_some());
+        let mut reports: Vec<_> = members
+            .filter_map(|status| Some((&status.node, status.archive.as_ref()?)))
+            .collect();
+        // A member that has failed knows the reason. The others only know that the archive is late.
+        reports.sort_by_key(|(_, report)| report.can_upload);
+        let problem = reports
+            .iter()
+            .find_map(|(node, report)| Some(format!("node {node}: {}", report.problem.as_ref()?)));
+        let Some((_, newest)) = reports
+            .into_iter()
+            .max_by_key(|(_, report)| (report.revision, report.lag))
+        else {
+            self.nodes.clear();
+            return None;
+        };
+        Some(ArchiveReport {
+            problem,
+            ..newest.clone()
+        })
+    }
+}

@@ -1,0 +1,52 @@
+//! `quorumctl archive`, and `quorumctl volume restore`.
+
+mod drill;
+mod journal;
+mod progress;
+pub mod restore;
+mod source;
+mod status;
+
+use anyhow::Result;
+use clap::Subcommand;
+
+pub use source::Source;
+
+use crate::invocation::Invocation;
+
+#[derive(Subcommand, Debug)]
+pub enum ArchiveCommand {
+    /// Show how far the archive reaches, how old and how large it is, and its gaps
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES archive status\n  quorumctl archive status --from s3://backups/pg --volume shop\n\nThe exit status is 1 if the archive has a gap, if its end cannot be restored, or if the nodes report a problem."
+    )]
+    Status(status::StatusFlags),
+    /// Read and check everything that a restore could need
+    #[command(
+        after_help = "Example:\n  quorumctl archive verify --from s3://backups/pg --volume shop\n\nThe exit status is 1 if anything is missing or damaged."
+    )]
+    Verify(Source),
+    /// Restore the volume, start a server on it, run pg_amcheck, and remove both again
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES archive drill --from s3://backups/pg --volume shop\n\nRun it as an account other than root, on a machine with PostgreSQL and the extension."
+    )]
+    Drill(drill::Drill),
+}
+
+impl ArchiveCommand {
+    pub fn source(&self) -> &Source {
+        match self {
+            ArchiveCommand::Status(flags) => &flags.source,
+            ArchiveCommand::Verify(source) => source,
+            ArchiveCommand::Drill(drill) => &drill.flags.source,
+        }
+    }
+}
+
+pub async fn run(invocation: &Invocation<'_>, command: &ArchiveCommand) -> Result<bool> {
+    match command {
+        ArchiveCommand::Status(flags) => status::status(invocation, flags).await,
+        ArchiveCommand::Verify(source) => status::verify(invocation, source).await,
+        ArchiveCommand::Drill(drill) => drill::run(invocation, drill).await,
+    }
+}

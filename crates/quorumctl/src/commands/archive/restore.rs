@@ -1,0 +1,294 @@
+//! `quorumctl volume restore`.
+//!
+//! ```text
+//! check the archive ─▶ choose six nodes ─▶ they fetch pages and log ─▶ they become members, and index the log
+//! ```
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Context, Result, anyhow, bail};
+use archive::{RestorePlan, Target, Timestamp, VolumeArchive};
+use clap::Args;
+use client::{
+    ClientConfig, Restore, RestoreRequest, RestoreStep, Transport, choose_nodes, new_system_identifier,
+};
+use serde::Serialize;
+use token::TokenFile;
+use types::{Lsn, Membership, NodeName, VolumeId, VolumeName};
+
+use super::Source;
+use super::journal::{Choices, Journal};
+use super::progress::Progress;
+use crate::invocation::Invocation;
+use crate::output::{bytes, print_json, print_text};
+use crate::volume_tokens;
+
+const NEEDS_NEW_TOKEN: &str = "the new volume needs a token of its own: create one with `quorumctl pki token --name NAME`, and pass it with --new-token";
+
+#[derive(Args, Debug)]
+pub struct RestoreCommand {
+    #[command(flatten)]
+    pub flags: RestoreFlags,
+    /// A name for the new volume, which --volume accepts in place of the UUID
+    #[arg(long)]
+    name: Option<VolumeName>,
+}
+
+#[derive(Args, Debug)]
+pub struct RestoreFlags {
+    #[command(flatten)]
+    pub source: Source,
+    /// Stop before the first transaction that ended after this time, such as '2026-03-01 14:30:00+01' [default: restore
+    /// everything]
+    #[arg(long, conflicts_with = "lsn")]
+    time: Option<Timestamp>,
+    /// Leave out the WAL records that end after this position, such as 0/16B3748
+    #[arg(long)]
+    lsn: Option<Lsn>,
+    /// A token for a new volume, which becomes the restored one [default: issue one, if the authority's token.key is
+    /// beside the file of --token]
+    #[arg(long, value_name = "FILE")]
+    new_token: Option<PathBuf>,
+}
+
+impl RestoreFlags {
+    fn target(&self) -> Target {
+        self.time
+            .map(Target::Time)
+            .or(self.lsn.map(Target::Lsn))
+            .unwrap_or(Target::End)
+    }
+
+    /// Removes the token of a volume that is gone, unless it is the user's own.
+    pub fn remove_issued(&self, token: Option<&PathBuf>) {
+        if let (Some(issued), None) = (token, &self.new_token) {
+            drop(fs::remove_file(issued));
+        }
+    }
+}
+
+/// A volume that servers can attach to.
+#[derive(Serialize)]
+pub struct Restored {
+    pub volume: VolumeId,
+    name: Option<VolumeName>,
+    pub original: VolumeId,
+    pub lsn: Lsn,
+    /// No transaction in it has ended later.
+    pub time: String,
+    system_identifier: u64,
+    pub token: Option<PathBuf>,
+    missing_nodes: Vec<NodeName>,
+    snapshot_bytes: u64,
+    wal_bytes: u64,
+    pub seconds: f64,
+}
+
+pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Result<bool> {
+    let archive = command.flags.source.open(invocation).await?;
+    let restored = Restoring {
+        invocation,
+        flags: &command.flags,
+        archive,
+        name: command.name.clone(),
+        is_drill: false,
+    }
+    .run()
+    .await?;
+    for node in &restored.missing_nodes {
+        eprintln!(
+            "quorumctl: the volume has no segment on {node} yet; its server or `quorumctl heal` repairs that"
+        );
+    }
+    if invocation.json {
+        return print_json(&restored).map(|()| true);
+    }
+    if let Some(token) = &restored.token {
+        eprintln!("the volume's token is {}", token.display());
+    }
+    print_text(&format!("{}\n", restored.volume)).map(|()| true)
+}
+
+pub struct Restoring<'a> {
+    pub invocation: &'a Invocation<'a>,
+    pub flags: &'a RestoreFlags,
+    pub archive: VolumeArchive,
+    pub name: Option<VolumeName>,
+    pub is_drill: bool,
+}
+
+/// A token for the original that was issued for this command, and is removed with it.
+struct IssuedToken(TokenFile);
+
+impl Drop for IssuedToken {
+    fn drop(&mut self) {
+        drop(fs::remove_file(self.0.path()));
+    }
+}
+
+impl Restoring<'_> {
+    pub async fn run(&self) -> Result<Restored> {
+        let (began, original, target) = (Instant::now(), self.archive.identity.volume, self.flags.target());
+        let config = Invocation {
+            volume: Some(original),
+            ..self.invocation.clone()
+        }
+        .config()?;
+        let command = (
+            &config.nodes,
+            self.archive.url(),
+            original,
+            target,
+            &self.name,
+            &self.flags.new_token,
+            self.is_drill,
+        );
+        let journal = Journal::open(&format!("{command:?}"))?;
+        let earlier = journal
+            .load()
+            .filter(|choices| choices.token.as_ref().is_none_or(|token| token.exists()));
+        let checking = Progress::new("checking the WAL");
+        let plan = match earlier.as_ref().and_then(|choices| choices.fetched.as_ref()) {
+            Some((plan, _)) => *plan,
+            None => {
+                self.archive
+                    .plan_restore(target, &|done, total| checking.report(done, total))
+                    .await?
+            }
+        };
+        let (verb, mut choices) = match earlier {
+            Some(choices) => ("continuing to restore", choices),
+            None => ("restoring", self.choose(&config).await?),
+        };
+        journal.save(&choices)?;
+        let (restore, _issued) = self.prepare(&config, &choices, &plan);
+        let wal_bytes = plan.end.bytes_since(plan.snapshot.applied);
+        eprintln!(
+            "{verb} up to {} (LSN {}): {} of pages, {} of WAL",
+            plan.time,
+            plan.end,
+            bytes(plan.snapshot_bytes),
+            bytes(wal_bytes)
+        );
+        let membership = match choices.fetched.take() {
+            Some((_, membership)) => membership,
+            None => self.fetch(&restore, &choices, &plan, &journal).await?,
+        };
+        choices.fetched = Some((plan, membership.clone()));
+        journal.save(&choices)?;
+        let replaying = Progress::new("replaying the WAL");
+        let missing_nodes = restore.complete(&membership, &|done| replaying.report(done, wal_bytes)).await.map_err(|error| {
+            anyhow!("{error}\nRepeat the command to continue. To begin again, delete volume {} and the file {}", choices.volume, journal.path.display())
+        })?;
+        journal.remove()?;
+        Ok(Restored {
+            volume: choices.volume,
+            name: self.name.clone(),
+            original,
+            lsn: plan.end,
+            time: plan.time.to_string(),
+            system_identifier: choices.system_identifier,
+            token: choices.token,
+            missing_nodes,
+            snapshot_bytes: plan.snapshot_bytes,
+            wal_bytes,
+            seconds: began.elapsed().as_secs_f64(),
+        })
+    }
+
+    async fn choose(&self, config: &ClientConfig) -> Result<Choices> {
+        if let Some(name) = &self.name
+            && let Some(other) = self.invocation.volumes().await?.named(name).0.pop()
+        {
+            bail!("volume {other} already exists");
+        }
+        let nodes = choose_nodes(config).await?;
+        let token = match &self.flags.new_token {
+            Some(path) => Some(TokenFile::new(std::path::absolute(path)?)),
+            None => config
+                .transport
+                .token
+                .as_ref()
+                .map(volume_tokens::issue)
+                .transpose()
+                .context(NEEDS_NEW_TOKEN)?,
+        };
+        Ok(Choices {
+            volume: token
+                .as_ref()
+                .map(TokenFile::volume)
+                .transpose()?
+                .unwrap_or_else(VolumeId::random),
+            system_identifier: new_system_identifier(),
+            token: token.map(|token| token.path().to_owned()),
+            nodes,
+            fetched: None,
+        })
+    }
+
+    fn prepare(
+        &self,
+        config: &ClientConfig,
+        choices: &Choices,
+        plan: &RestorePlan,
+    ) -> (Restore, Option<IssuedToken>) {
+        let (original, token) = (self.archive.identity.volume, config.transport.token.as_ref());
+        // If none can be issued, the nodes say what is wrong with the user's token.
+        let issued = token
+            .filter(|token| token.volume().is_ok_and(|volume| volume != original))
+            .and_then(|token| volume_tokens::issue_for_restore(token, original, choices.volume).ok());
+        let restore = Restore {
+            transport: Transport {
+                token: choices.token.clone().map(TokenFile::new),
+                ..config.transport.clone()
+            },
+            original_token: issued.as_ref().or(token).cloned(),
+            request: RestoreRequest {
+                volume: choices.volume,
+                name: self.name.clone(),
+                system_identifier: choices.system_identifier,
+                url: self.archive.url().to_owned(),
+                original,
+                snapshot: plan.snapshot.to_string(),
+                end: plan.end,
+                is_drill: self.is_drill,
+                step: RestoreStep::Fetch,
+            },
+        };
+        (restore, issued.map(IssuedToken))
+    }
+
+    /// Leaves nothing behind if the nodes refuse.
+    async fn fetch(
+        &self,
+        restore: &Restore,
+        choices: &Choices,
+        plan: &RestorePlan,
+        journal: &Journal,
+    ) -> Result<Membership> {
+        let (progress, total) = (
+            Progress::new("fetching"),
+            plan.snapshot_bytes + plan.end.bytes_since(plan.snapshot.log_from),
+        );
+        match restore
+            .fetch(&choices.nodes, &|done| progress.report(done, total))
+            .await
+        {
+            Ok(membership) => Ok(membership),
+            Err(failure) if failure.error.refused().is_none() => {
+                bail!(
+                    "{failure}\nRepeat the command to continue. To begin again, remove {}",
+                    journal.path.display()
+                )
+            }
+            Err(failure) => {
+                restore.discard(&choices.nodes).await;
+                self.flags.remove_issued(choices.token.as_ref());
+                journal.remove()?;
+                Err(failure.into())
+            }
+        }
+    }
+}

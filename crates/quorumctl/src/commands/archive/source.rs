@@ -1,0 +1,105 @@
+//! The flags that name an archive, and the choice of a volume in it.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, anyhow, bail};
+use archive::{Archive, Location, VolumeArchive};
+use clap::Args;
+use client::{ArchiveWatch, ListedVolume, LocatedVolume, VolumeList, locate_volume};
+use types::{ArchiveReport, VolumeId, VolumeName};
+
+use crate::invocation::Invocation;
+
+#[derive(Args, Debug)]
+pub struct Source {
+    /// The archive: a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH [default: ask the volume's nodes]
+    #[arg(long, value_name = "URL")]
+    from: Option<Location>,
+    /// A file with the store's settings, as lines such as AWS_ACCESS_KEY_ID=… [default: the environment]
+    #[arg(long, env = "PG_QUORUM_ARCHIVE_CREDENTIALS", value_name = "FILE")]
+    archive_credentials: Option<PathBuf>,
+    /// The file with the key of an encrypted archive
+    #[arg(long, env = "PG_QUORUM_ARCHIVE_KEY", value_name = "FILE")]
+    archive_key: Option<PathBuf>,
+}
+
+impl Source {
+    /// Whether the command line names an archive.
+    pub fn is_named(&self) -> bool {
+        self.from.is_some()
+    }
+
+    fn archive(&self, location: &Location) -> Result<Archive> {
+        Ok(Archive::at(
+            location,
+            self.archive_credentials.as_deref(),
+            self.archive_key.as_deref(),
+        )?)
+    }
+
+    /// Returns the archived volume with this UUID or name.
+    pub async fn resolve_volume(&self, text: &str) -> Result<VolumeId> {
+        match text.parse() {
+            Ok(uuid) => Ok(VolumeId(uuid)),
+            Err(_) => {
+                only_volume(
+                    &self.archive(self.from.as_ref().context("--from is missing")?)?,
+                    Some(&text.parse()?),
+                )
+                .await
+            }
+        }
+    }
+
+    pub async fn open(&self, invocation: &Invocation<'_>) -> Result<VolumeArchive> {
+        let Some(location) = &self.from else {
+            let (located, report) = ask_nodes(invocation).await?;
+            let location = report
+                .url
+                .parse()
+                .map_err(|error| anyhow!("invalid archive {}: {error}", report.url))?;
+            return Ok(self.archive(&location)?.open(located.volume).await?);
+        };
+        let archive = self.archive(location)?;
+        let volume = match invocation.volume {
+            Some(volume) => volume,
+            None => only_volume(&archive, None).await?,
+        };
+        Ok(archive.open(volume).await?)
+    }
+}
+
+/// Returns the volume, and its members' report on the archive.
+pub async fn ask_nodes(invocation: &Invocation<'_>) -> Result<(LocatedVolume, ArchiveReport)> {
+    let config = invocation.config()?;
+    let located = locate_volume(&config)
+        .await
+        .context("without --from, the volume's nodes must answer")?;
+    let mut membership = located.membership.clone();
+    for (address, status) in located.members() {
+        membership.found(status.segment, &status.az, address);
+    }
+    let report = ArchiveWatch::default()
+        .query(located.volume, &membership, &config.transport)
+        .await;
+    Ok((
+        located,
+        report.context("the volume is not archived: start its nodes with --archive")?,
+    ))
+}
+
+async fn only_volume(archive: &Archive, name: Option<&VolumeName>) -> Result<VolumeId> {
+    let listed = archive.volumes().await?.into_iter().map(|identity| ListedVolume {
+        volume: identity.volume,
+        name: identity.name,
+        system_identifier: Some(identity.facts.system_identifier),
+    });
+    let all = VolumeList(listed.collect());
+    let meant = name.map_or_else(|| all.clone(), |name| all.named(name));
+    match meant.0.as_slice() {
+        [only] => Ok(only.volume),
+        [] if all.0.is_empty() => bail!("the archive {} has no volume", archive.url),
+        [] => bail!("no volume has this name; the archive has {all}"),
+        _ => bail!("choose a UUID for --volume; the archive has {meant}"),
+    }
+}

@@ -1,0 +1,194 @@
+//! `quorumctl archive status` and `verify`.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use archive::Timestamp;
+use clap::Args;
+use serde::Serialize;
+use serde_json::json;
+use types::{ArchiveReport, ArchiveSummary, Lsn, VolumeId};
+
+use super::progress::Progress;
+use super::source::{Source, ask_nodes};
+use crate::invocation::Invocation;
+use crate::output::{bytes, print_json, print_text};
+
+/// How often to ask the nodes while waiting.
+const POLL: Duration = Duration::from_millis(500);
+
+#[derive(Args, Debug)]
+pub struct StatusFlags {
+    #[command(flatten)]
+    pub source: Source,
+    /// First wait, at most this long, until every commit so far can be restored
+    #[arg(long, value_name = "SECONDS", conflicts_with = "from")]
+    wait: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct StatusRow {
+    volume: VolumeId,
+    url: String,
+    archived_lsn: Lsn,
+    archived_at: Option<String>,
+    oldest_restore_time: Option<String>,
+    snapshot_lsn: Option<Lsn>,
+    snapshot_at: Option<String>,
+    verified_at: Option<String>,
+    bytes: u64,
+    gaps: u64,
+    /// Only the archive itself shows these.
+    missing_wal: Vec<(Lsn, Lsn)>,
+    /// Only the nodes know these.
+    lag_seconds: Option<f64>,
+    problem: Option<String>,
+}
+
+impl StatusRow {
+    fn of(volume: VolumeId, url: &str, summary: ArchiveSummary) -> StatusRow {
+        let time = |microseconds: Option<i64>| microseconds.map(|time| Timestamp(time).to_string());
+        StatusRow {
+            volume,
+            url: url.to_owned(),
+            archived_lsn: summary.archived_lsn,
+            archived_at: time(summary.archived_at_us),
+            oldest_restore_time: time(summary.oldest_restore_time_us),
+            snapshot_lsn: summary.snapshot_lsn,
+            snapshot_at: time(summary.snapshot_at_us),
+            verified_at: time(summary.verified_at_us),
+            bytes: summary.bytes,
+            gaps: summary.gaps,
+            missing_wal: Vec::new(),
+            lag_seconds: None,
+            problem: None,
+        }
+    }
+
+    fn text(&self) -> String {
+        let or = |value: &Option<String>, absent: &str| value.as_deref().unwrap_or(absent).to_owned();
+        let snapshot = self
+            .snapshot_lsn
+            .zip(self.snapshot_at.as_ref())
+            .map(|(lsn, time)| format!("{lsn}, archived at {time}"));
+        let mut lines = vec![
+            ("volume", self.volume.to_string()),
+            ("archive", self.url.clone()),
+            ("archived LSN", self.archived_lsn.to_string()),
+            ("archived at", or(&self.archived_at, "never")),
+            (
+                "oldest restore time",
+                or(&self.oldest_restore_time, "none: nothing can be restored"),
+            ),
+            (
+                "last snapshot",
+                or(&snapshot, "none from which the end can be restored"),
+            ),
+            ("verified", or(&self.verified_at, "never")),
+            ("size", bytes(self.bytes)),
+            ("gaps", self.gaps.to_string()),
+        ];
+        lines.extend(
+            self.missing_wal
+                .iter()
+                .map(|(start, end)| ("missing WAL", format!("{start} to {end}"))),
+        );
+        lines.extend(self.lag_seconds.map(|seconds| ("lag", format!("{seconds:.0} s"))));
+        lines.extend(self.problem.clone().map(|problem| ("problem", problem)));
+        lines
+            .iter()
+            .map(|(name, value)| format!("{name:<20} {value}\n"))
+            .collect()
+    }
+}
+
+pub async fn status(invocation: &Invocation<'_>, flags: &StatusFlags) -> Result<bool> {
+    let row = if flags.source.is_named() {
+        let archive = flags.source.open(invocation).await?;
+        let inventory = archive.inventory().await?;
+        StatusRow {
+            missing_wal: inventory
+                .gaps()
+                .into_iter()
+                .map(|gap| (gap.start, gap.end))
+                .collect(),
+            ..StatusRow::of(
+                archive.identity.volume,
+                archive.url(),
+                archive.summarize(&inventory).await?,
+            )
+        }
+    } else {
+        let (volume, report) = report_of_nodes(invocation, flags.wait.map(Duration::from_secs)).await?;
+        StatusRow {
+            lag_seconds: Some(report.lag.as_secs_f64()),
+            problem: report.problem,
+            ..StatusRow::of(volume, &report.url, report.summary)
+        }
+    };
+    if invocation.json {
+        print_json(&row)?;
+    } else {
+        print_text(&row.text())?;
+    }
+    Ok(row.gaps == 0 && row.snapshot_lsn.is_some() && row.problem.is_none())
+}
+
+async fn report_of_nodes(
+    invocation: &Invocation<'_>,
+    wait: Option<Duration>,
+) -> Result<(VolumeId, ArchiveReport)> {
+    let (began, mut wanted) = (Instant::now(), Lsn::MAX);
+    loop {
+        let (located, report) = ask_nodes(invocation).await?;
+        // The nodes may not know yet that the last commit is durable. A takeover may cut the longest log.
+        wanted = located
+            .members()
+            .map(|(_, status)| (status.started, status.scl))
+            .max()
+            .map_or(wanted, |(_, scl)| scl.min(wanted));
+        let is_reached = report.summary.archived_lsn >= wanted && report.summary.snapshot_lsn.is_some();
+        match wait.filter(|_| !is_reached) {
+            None => return Ok((located.volume, report)),
+            Some(wait) if began.elapsed() < wait => tokio::time::sleep(POLL).await,
+            Some(_) => bail!(
+                "a restore cannot reach {wanted} yet: {}",
+                report.problem.as_deref().unwrap_or("the nodes report no problem")
+            ),
+        }
+    }
+}
+
+pub async fn verify(invocation: &Invocation<'_>, source: &Source) -> Result<bool> {
+    let (archive, progress) = (source.open(invocation).await?, Progress::new("reading"));
+    let found = archive
+        .verify(&|done, total| progress.report(done, total))
+        .await?;
+    if found.problems.is_empty()
+        && let Err(error) = archive.note_verified().await
+    {
+        eprintln!("quorumctl: the verification is not recorded: {error}");
+    }
+    if invocation.json {
+        print_json(&json!({
+            "volume": archive.identity.volume,
+            "snapshots": found.snapshots,
+            "file_bytes": found.file_bytes,
+            "wal_bytes": found.wal_bytes,
+            "problems": found.problems,
+        }))?;
+    } else {
+        found
+            .problems
+            .iter()
+            .for_each(|problem| eprintln!("quorumctl: {problem}"));
+        print_text(&format!(
+            "snapshots: {}, files: {}, WAL: {}, problems: {}\n",
+            found.snapshots,
+            bytes(found.file_bytes),
+            bytes(found.wal_bytes),
+            found.problems.len()
+        ))?;
+    }
+    Ok(found.problems.is_empty())
+}

@@ -1,0 +1,193 @@
+//! The tasks that keep a volume's archive up to date. Every member runs them, and the one whose turn it is uploads.
+//!
+//! * `turn`: whose turn it is. It only saves work: two members that upload at the same time do no harm
+//! * `watch`: the lag, the exchange of reports with the peers, and the file that remembers them
+//! * `wal`, `snapshots`: the uploads, which do not wait for each other
+//!
+//! Invariant: only WAL at or below the VDL is uploaded. No commit waits for these tasks, and without new WAL they make no
+//! request.
+
+mod options;
+mod snapshots;
+mod turn;
+mod wal;
+mod watch;
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use archive::{Archive, ArchiveError, Identity, VolumeArchive};
+use parking_lot::Mutex;
+use types::{ArchiveReport, ArchiveSummary, Lsn, VolumeName};
+
+pub use options::ArchiveOptions;
+
+use super::NodeConfig;
+use crate::derived::Derived;
+use crate::segment::Segment;
+
+/// How often the tasks check for work.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The file in a segment's directory with its last report.
+const REPORT_FILE: &str = "archive.json";
+/// The file that marks the segment of a drill, which is not archived.
+pub(super) const DRILL_FILE: &str = "drill";
+
+/// The settings of a node's archive.
+#[derive(Clone, Debug)]
+pub struct ArchiveSettings {
+    pub archive: Archive,
+    /// How long WAL may wait for the end of its WAL segment.
+    pub delay: Duration,
+    pub retention: Duration,
+    /// How old the last snapshot may become while there is new WAL.
+    pub snapshot_period: Duration,
+}
+
+/// The state that the tasks of one segment share.
+pub struct Archiver {
+    pub settings: ArchiveSettings,
+    dir: PathBuf,
+    name: Option<VolumeName>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    summary: ArchiveSummary,
+    revision: u64,
+    saved_revision: u64,
+    /// Durable positions that are not archived, and when they were first seen. Oldest first.
+    waiting: VecDeque<(Lsn, Instant)>,
+    turn_since: Option<Instant>,
+    /// Set while the WAL is being worked on.
+    busy_since: Option<Instant>,
+    is_uploading_snapshot: bool,
+    wal_failure: Option<String>,
+    snapshot_failure: Option<String>,
+    wrong_clock: Option<String>,
+}
+
+impl State {
+    fn lag(&self) -> Duration {
+        self.waiting
+            .front()
+            .map_or(Duration::ZERO, |(_, since)| since.elapsed())
+    }
+
+    fn set_summary(&mut self, summary: ArchiveSummary, revision: u64) {
+        (self.summary, self.revision) = (summary, revision);
+        self.waiting.retain(|(lsn, _)| *lsn > summary.archived_lsn);
+    }
+}
+
+impl Archiver {
+    /// Reads the last report of the segment in `dir`. Returns `None` if the segment is not archived. Blocks.
+    pub(super) fn load(config: &NodeConfig, dir: &Path, name: Option<VolumeName>) -> Option<Archiver> {
+        let mut settings = config
+            .archive
+            .clone()
+            .filter(|_| !dir.join(DRILL_FILE).exists())?;
+        settings.archive = settings.archive.counted_separately();
+        // Without the file, the peers or the archive itself provide the summary.
+        let saved = std::fs::read(dir.join(REPORT_FILE))
+            .ok()
+            .and_then(|json| serde_json::from_slice::<ArchiveReport>(&json).ok());
+        let ArchiveReport {
+            summary, revision, ..
+        } = saved
+            .filter(|report| report.url == settings.archive.url)
+            .unwrap_or_default();
+        let state = Mutex::new(State {
+            summary,
+            revision,
+            saved_revision: revision,
+            ..State::default()
+        });
+        Some(Archiver {
+            settings,
+            dir: dir.to_owned(),
+            name,
+            state,
+        })
+    }
+
+    /// Whether a restore would not reach `durable`, an upload is under way, or the report has not been saved.
+    pub(super) fn has_work(&self, durable: Lsn) -> bool {
+        let state = self.state.lock();
+        durable.is_valid()
+            && (state.summary.archived_lsn < durable
+                || state.summary.snapshot_lsn.is_none()
+                || state.is_uploading_snapshot
+                || state.saved_revision != state.revision)
+    }
+}
+
+/// One segment's part in the archive.
+pub(super) struct Member {
+    pub archiver: Arc<Archiver>,
+    pub segment: Arc<Segment>,
+    pub derived: Arc<Derived>,
+}
+
+/// Returns the end of the log that this segment has and that no takeover can cut.
+pub(super) fn durable_end(segment: &Segment) -> Lsn {
+    let view = *segment.subscribe().borrow();
+    view.vdl.min(view.scl)
+}
+
+impl Member {
+    fn identity(&self) -> io::Result<Identity> {
+        let base = self.segment.with_machine(|machine| machine.meta().base);
+        let (volume, base) = self
+            .segment
+            .volume()
+            .zip(base)
+            .ok_or_else(|| io::Error::other("the segment has no base"))?;
+        Ok(Identity {
+            volume,
+            name: self.archiver.name.clone(),
+            base: base.base,
+            facts: base.facts,
+        })
+    }
+
+    fn archived_lsn(&self) -> Lsn {
+        self.archiver.state.lock().summary.archived_lsn
+    }
+
+    /// Lists the archive, after beginning it if necessary, and publishes its summary.
+    async fn refresh(&self) -> Result<VolumeArchive, ArchiveError> {
+        let before = self.archived_lsn();
+        let archive = self.archiver.settings.archive.claim(&self.identity()?).await?;
+        let mut listed = archive.summarize(&archive.inventory().await?).await?;
+        self.publish(|summary| {
+            // WAL that was uploaded meanwhile counts, unless earlier WAL has been lost.
+            if (before..summary.archived_lsn).contains(&listed.archived_lsn) {
+                (listed.archived_lsn, listed.archived_at_us) = (summary.archived_lsn, summary.archived_at_us);
+            }
+            *summary = listed;
+        });
+        Ok(archive)
+    }
+
+    /// Changes the summary, and makes it the newest one.
+    fn publish(&self, change: impl FnOnce(&mut ArchiveSummary)) {
+        let mut state = self.archiver.state.lock();
+        let (mut summary, revision) = (state.summary, state.revision.saturating_add(1));
+        change(&mut summary);
+        state.set_summary(summary, revision);
+    }
+
+    /// Notes an outcome in its field of the state, and logs the first of a series of failures.
+    fn note(&self, field: fn(&mut State) -> &mut Option<String>, outcome: &Result<(), ArchiveError>) {
+        let failure = outcome.as_ref().err().map(ToString::to_string);
+        let before = std::mem::replace(field(&mut self.archiver.state.lock()), failure);
+        if let (None, Err(error)) = (before, outcome) {
+            tracing::warn!(node = %self.segment.settings().node, segment = %self.segment.id(), "archiving: {error}");
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The task that uploads snapshots, and then deletes what the retention no longer needs.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use archive::{ArchiveError, LocalSnapshot, SnapshotName, Timestamp, Uploaded, VolumeArchive};
+use tokio::task::block_in_place;
+use uuid::Uuid;
+
+use super::{INTERVAL, Member};
+use crate::derived::remove_directory;
+use crate::log::DiskPressure;
+
+/// How long a member has the turn before it uploads a snapshot that can wait. Its first one consists of all its files.
+const TURN_PATIENCE: Duration = Duration::from_mins(10);
+/// How often to list an archive that grows. That shows verifications, and objects that have been lost.
+const LISTING_INTERVAL: Duration = Duration::from_hours(1);
+/// The least log that is a reason for a snapshot before its time.
+const MIN_LOG_BYTES: u64 = 256 << 20;
+/// The longest pause after a failure. Each attempt lists the archive.
+const MAX_RETRY_PAUSE: Duration = Duration::from_mins(1);
+/// How long to keep a snapshot whose upload fails. It keeps blocks on the disk.
+const FAILURE_PATIENCE: Duration = Duration::from_mins(10);
+
+/// The hard links of a snapshot, which are removed when it is dropped.
+struct Links(PathBuf);
+
+impl Drop for Links {
+    fn drop(&mut self) {
+        remove_directory(&self.0);
+    }
+}
+
+impl Member {
+    /// Runs until the task is aborted.
+    pub(in crate::node) async fn upload_snapshots(self) {
+        block_in_place(|| drop(self.links()));
+        self.archiver.state.lock().is_uploading_snapshot = false;
+        let (mut pause, mut listed_at, mut archived) = (INTERVAL, Instant::now(), self.archived_lsn());
+        loop {
+            tokio::time::sleep(pause).await;
+            let has_grown = std::mem::replace(&mut archived, self.archived_lsn()) < archived;
+            let has_turn = self.archiver.state.lock().turn_since.is_some();
+            let is_listing_due = has_turn && has_grown && listed_at.elapsed() >= LISTING_INTERVAL;
+            if !is_listing_due && !self.is_snapshot_due() {
+                pause = INTERVAL;
+                continue;
+            }
+            self.archiver.state.lock().is_uploading_snapshot = true;
+            let outcome = self.archive_snapshot().await;
+            listed_at = Instant::now();
+            self.archiver.state.lock().is_uploading_snapshot = false;
+            self.note(|state| &mut state.snapshot_failure, &outcome);
+            pause = (pause * 2).min(MAX_RETRY_PAUSE);
+        }
+    }
+
+    fn links(&self) -> Links {
+        Links(self.archiver.dir.join("uploading"))
+    }
+
+    fn is_snapshot_due(&self) -> bool {
+        let (period, applied) = (self.archiver.settings.snapshot_period, self.derived.applied_lsn());
+        let state = self.archiver.state.lock();
+        let Some(turn_since) = state
+            .turn_since
+            .filter(|_| state.revision > 0 && state.wal_failure.is_none())
+        else {
+            return false;
+        };
+        let summary = state.summary;
+        drop(state);
+        let Some(last) = summary.snapshot_lsn else {
+            // The WAL task decides whether to leave a gap.
+            return !summary.archived_lsn.is_valid() || summary.archived_lsn >= self.segment.log().begin();
+        };
+        let is_first = || {
+            self.segment
+                .membership()
+                .is_some_and(|membership| super::turn::order(&membership).first() == Some(&self.segment.id()))
+        };
+        // After a backlog, the WAL comes first.
+        if applied <= last
+            || summary.archived_lsn < applied
+            || !(turn_since.elapsed() >= TURN_PATIENCE.min(period) || is_first())
+        {
+            return false;
+        }
+        // Both times are the store's, and neither moves while the volume is idle. That clock may have been set back.
+        let [snapshot_at, archived_at] =
+            [summary.snapshot_at_us, summary.archived_at_us].map(|time| Timestamp(time.unwrap_or(0)));
+        let log_bytes = applied.bytes_since(last);
+        archived_at.since(snapshot_at).max(snapshot_at.since(archived_at)) >= period
+            || (log_bytes >= MIN_LOG_BYTES
+                && log_bytes >= block_in_place(|| self.derived.stats()).store_bytes)
+    }
+
+    /// Lists the archive, and uploads a snapshot if one is due after that.
+    async fn archive_snapshot(&self) -> Result<(), ArchiveError> {
+        let archive = self.refresh().await?;
+        if !self.is_snapshot_due() {
+            return Ok(());
+        }
+        let links = self.links();
+        let uploaded = tokio::select! {
+            uploaded = self.upload(&archive, &links) => uploaded,
+            () = self.disk_is_full() => Err(io::Error::other("the disk is too full to keep a snapshot for its upload").into()),
+        };
+        block_in_place(|| drop(links));
+        let is_complete = uploaded? == Uploaded::Complete;
+        let expired = if is_complete {
+            self.expire(&archive).await
+        } else {
+            Ok(())
+        };
+        self.refresh().await?;
+        expired
+    }
+
+    /// Tries a second time after a failed request, because the next chance comes with the next snapshot.
+    async fn expire(&self, archive: &VolumeArchive) -> Result<(), ArchiveError> {
+        let (retention, now) = (self.archiver.settings.retention, Timestamp::now());
+        match archive.expire(retention, now).await {
+            Err(ArchiveError::Request(_)) => archive.expire(retention, now).await,
+            outcome => outcome,
+        }
+    }
+
+    async fn disk_is_full(&self) {
+        while self.segment.log().disk_pressure() != DiskPressure::Full {
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn upload(&self, archive: &VolumeArchive, links: &Links) -> Result<Uploaded, ArchiveError> {
+        let (snapshot, listing) = block_in_place(|| self.derived.listed_snapshot(&links.0, Uuid::new_v4()))
+            .map_err(io::Error::other)?;
+        let name = SnapshotName {
+            applied: snapshot.applied,
+            log_from: snapshot.log_from,
+            id: listing.id,
+        };
+        let paths = listing.files.into_iter().map(|file| file.path).collect();
+        let mut local =
+            block_in_place(|| LocalSnapshot::new(&links.0, paths, self.segment.id(), name, listing.format))?;
+        let (made, mut pause, mut failing_since) = (Timestamp::now(), INTERVAL, Instant::now());
+        loop {
+            let before = local.sent_pieces();
+            let error = match archive.upload_snapshot(&mut local, self, made).await {
+                Ok(outcome) => {
+                    tracing::info!(node = %self.segment.settings().node, volume = %archive.identity.volume, ?outcome, "archived the snapshot {name}");
+                    return Ok(outcome);
+                }
+                Err(error) => error,
+            };
+            if local.sent_pieces() > before {
+                (pause, failing_since) = (INTERVAL, Instant::now());
+            }
+            if failing_since.elapsed() >= FAILURE_PATIENCE {
+                return Err(error);
+            }
+            self.note(|state| &mut state.snapshot_failure, &Err(error));
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(MAX_RETRY_PAUSE);
+        }
+    }
+}

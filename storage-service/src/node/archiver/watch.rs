@@ -1,0 +1,138 @@
+//! The task that follows the lag and the peers, and publishes this member's report. It makes no request to the store.
+
+use std::time::{Duration, Instant};
+
+use quorum::segment::SegmentState;
+use tokio::task::block_in_place;
+use types::ArchiveReport;
+
+use super::{INTERVAL, Member, REPORT_FILE, State, durable_end, turn};
+use crate::disk::{Disk, RealDisk};
+use crate::segment::REPORT_LIFE;
+
+/// How long one upload of WAL may take before the next member steps in.
+const STALL_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a member may lack durable log before the next one steps in.
+const CATCH_UP_PATIENCE: Duration = Duration::from_secs(2);
+/// How much longer than the delay WAL may wait before that is reported as a problem.
+const LAG_PATIENCE: Duration = Duration::from_secs(30);
+/// How often to save a report that has changed.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The most positions whose age is remembered. Later WAL counts as old as the last of them.
+const MAX_WAITING: usize = 4096;
+const MAX_PROBLEM_BYTES: usize = 500;
+
+impl Member {
+    /// Runs until the task is aborted.
+    pub(in crate::node) async fn watch(self) {
+        let (mut fit_since, mut saved_at) = (None, Instant::now());
+        let view = self.segment.subscribe();
+        let mut to_reach = (view.borrow().vdl, Instant::now());
+        loop {
+            let now = *view.borrow();
+            if now.scl >= to_reach.0 {
+                to_reach = (now.vdl, Instant::now());
+            }
+            let is_fit = to_reach.1.elapsed() < CATCH_UP_PATIENCE && self.has_log_and_pages();
+            fit_since = is_fit.then(|| fit_since.unwrap_or_else(Instant::now));
+            let report = self.update_report(fit_since);
+            if saved_at.elapsed() >= SAVE_INTERVAL
+                && self.archiver.state.lock().saved_revision != report.revision
+            {
+                saved_at = Instant::now();
+                match block_in_place(|| {
+                    RealDisk.replace(
+                        &self.archiver.dir.join(REPORT_FILE),
+                        &serde_json::to_vec(&report)?,
+                    )
+                }) {
+                    Ok(()) => self.archiver.state.lock().saved_revision = report.revision,
+                    Err(error) => tracing::debug!(%error, "could not save the report on the archive"),
+                }
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    fn has_log_and_pages(&self) -> bool {
+        let state = self.segment.with_machine(|machine| machine.state());
+        state != SegmentState::Damaged
+            && durable_end(&self.segment).is_valid()
+            && self.derived.base().is_some()
+            && self.derived.damage().is_none()
+    }
+
+    /// Publishes and returns the report. `fit_since` is set while this member has what uploads need.
+    pub(in crate::node) fn update_report(&self, fit_since: Option<Instant>) -> ArchiveReport {
+        let (segment, url) = (&self.segment, self.archiver.settings.archive.url.clone());
+        let (peers, durable, log_begin) = (
+            segment.archive.of_peers(&url),
+            durable_end(segment),
+            segment.log().begin(),
+        );
+        let order = segment.membership().as_ref().map(turn::order).unwrap_or_default();
+        let mut state = self.archiver.state.lock();
+        for peer in peers.values() {
+            let rank = |revision, summary: &types::ArchiveSummary| {
+                (revision, summary.archived_lsn, summary.snapshot_lsn)
+            };
+            if rank(peer.revision, &peer.summary) > rank(state.revision, &state.summary) {
+                state.set_summary(peer.summary, peer.revision);
+            }
+        }
+        let archived = state.summary.archived_lsn;
+        if state.waiting.back().map_or(archived, |(lsn, _)| *lsn) < durable {
+            let merged = if state.waiting.len() >= MAX_WAITING {
+                state.waiting.pop_back()
+            } else {
+                None
+            };
+            state
+                .waiting
+                .push_back((durable, merged.map_or_else(Instant::now, |(_, since)| since)));
+        }
+        let continues_archive = log_begin <= archived || !archived.is_valid();
+        // The earlier members need a moment to be heard from.
+        let knows_peers = fit_since
+            .is_some_and(|since| since.elapsed() >= REPORT_LIFE || order.first() == Some(&segment.id()));
+        if knows_peers && turn::is_turn_of(segment.id(), continues_archive, &order, &peers) {
+            state.turn_since.get_or_insert_with(Instant::now);
+        } else {
+            (
+                state.turn_since,
+                state.wal_failure,
+                state.snapshot_failure,
+                state.wrong_clock,
+            ) = (None, None, None, None);
+        }
+        let is_stalled = state
+            .busy_since
+            .is_some_and(|since| since.elapsed() >= STALL_PATIENCE);
+        let report = ArchiveReport {
+            url,
+            summary: state.summary,
+            revision: state.revision,
+            can_upload: fit_since.is_some() && state.wal_failure.is_none() && !is_stalled,
+            continues_archive,
+            lag: state.lag(),
+            problem: self.problem(&state),
+        };
+        segment.archive.publish(report.clone());
+        report
+    }
+
+    fn problem(&self, state: &State) -> Option<String> {
+        let is_late = state.lag() > self.archiver.settings.delay + LAG_PATIENCE;
+        let late = is_late.then(|| format!("WAL has been waiting for {} seconds", state.lag().as_secs()));
+        let mut problem = [
+            &state.wal_failure,
+            &state.snapshot_failure,
+            &state.wrong_clock,
+            &late,
+        ]
+        .into_iter()
+        .find_map(Option::clone)?;
+        problem.truncate(problem.floor_char_boundary(MAX_PROBLEM_BYTES));
+        Some(problem)
+    }
+}

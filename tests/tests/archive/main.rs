@@ -1,0 +1,8 @@
+//! The archive and restores from it, with a folder and with a real S3 server. Requests that fail one by one are in
+//! `crates/archive/tests`.
+
+mod archived;
+mod faults;
+mod moments;
+mod s3;
+mod way_back;

@@ -1,0 +1,119 @@
+//! SeaweedFS as an S3 server on the loopback address, with one bucket that requires credentials.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use deployment::Account;
+use pg_quorum_tests::ports::free_ports;
+use pg_quorum_tests::scratch::Scratch;
+use pg_quorum_tests::wait_for;
+
+use crate::archived::PATIENCE;
+
+pub const SECRET: &str = "secret-of-the-test";
+
+/// The server is killed when this is dropped.
+pub struct S3Server {
+    process: Child,
+    port: u16,
+    scratch: Scratch,
+}
+
+impl S3Server {
+    pub fn start(weed: &Path) -> S3Server {
+        let scratch = Scratch::new(&Account::for_servers().expect("an account"), "s3");
+        let (dir, port) = (scratch.path(), free_ports(8));
+        let identity = serde_json::json!({
+            "name": "test",
+            "credentials": [{ "accessKey": "test", "secretKey": SECRET }],
+            "actions": ["Read", "Write", "List"],
+        });
+        fs::write(dir.join("s3.json"), format!(r#"{{"identities": [{identity}]}}"#)).expect("write s3.json");
+        let mut command = Command::new(weed);
+        command.args([
+            "-logtostderr",
+            "server",
+            "-s3",
+            "-dir=.",
+            "-s3.config=s3.json",
+            "-ip=127.0.0.1",
+            "-ip.bind=127.0.0.1",
+        ]);
+        command.args([
+            "-master.telemetry=false",
+            "-s3.port.iceberg=0",
+            "-volume.max=0",
+            "-master.volumeSizeLimitMB=256",
+            "-volume.minFreeSpace=0",
+            "-master.peers=none",
+        ]);
+        for (service, port) in ["s3", "master", "volume", "filer"]
+            .into_iter()
+            .zip((port..).step_by(2))
+        {
+            command.args([
+                format!("-{service}.port={port}"),
+                format!("-{service}.port.grpc={}", port + 1),
+            ]);
+        }
+        let log = File::create(dir.join("log")).expect("create the log");
+        let process = command
+            .current_dir(dir)
+            .stdout(Stdio::null())
+            .stderr(log)
+            .spawn()
+            .expect("start weed");
+        let mut server = S3Server {
+            process,
+            port,
+            scratch,
+        };
+        wait_for("the S3 server listens", PATIENCE, || {
+            assert!(matches!(server.process.try_wait(), Ok(None)), "weed has ended");
+            std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
+        });
+        let script = server.scratch.path().join("script");
+        fs::write(&script, "s3.bucket.create -name backups\n").expect("write the script");
+        let mut shell = Command::new(weed);
+        shell.args([
+            "shell",
+            &format!("-master=127.0.0.1:{}.{}", port + 2, port + 3),
+            &format!("-filer=127.0.0.1:{}.{}", port + 6, port + 7),
+        ]);
+        let output = shell
+            .stdin(File::open(script).expect("open the script"))
+            .output()
+            .expect("run weed shell");
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains("created bucket"),
+            "{output:?}"
+        );
+        server
+    }
+
+    /// Writes a file for `--archive-credentials`.
+    pub fn credentials(&self, secret: &str) -> PathBuf {
+        let path = self.scratch.path().join(secret);
+        let text = format!(
+            "AWS_ENDPOINT=http://127.0.0.1:{}\nAWS_ALLOW_HTTP=true\nAWS_ACCESS_KEY_ID=test\nAWS_SECRET_ACCESS_KEY={secret}\n",
+            self.port
+        );
+        fs::write(&path, text).expect("write the credentials");
+        path
+    }
+
+    /// Writes a file for `--archive-key`.
+    pub fn key(&self) -> PathBuf {
+        let path = self.scratch.path().join("key");
+        fs::write(&path, "5a".repeat(32)).expect("write the key");
+        path
+    }
+}
+
+impl Drop for S3Server {
+    fn drop(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+}
