@@ -34,7 +34,11 @@ fn may_clear_bits(record: &Record<'_>) -> bool {
     matches!(record.rmgr, Rmgr::Heap | Rmgr::Heap2) && record.kind_name() != "VISIBLE"
 }
 
-/// Compares the bits of the record's own heap pages in a page of the map. PostgreSQL's mask hides the whole map.
+/// Finds a bit of the record's own heap pages that is set in our page of the map, but not in the writer's. PostgreSQL's mask
+/// hides the whole map.
+///
+/// The writer may have more bits than any replay: `CREATE DATABASE` logs maps without their content
+/// (`RelationCopyStorageUsingBuffer`, bufmgr.c, 18.6).
 pub fn cleared_bits_difference(
     record: &Record<'_>,
     key: PageKey,
@@ -53,7 +57,7 @@ pub fn cleared_bits_difference(
         let offset = MAP.start + (heap.block % HEAP_BLOCKS_PER_MAP_PAGE) as usize / 4;
         let (ours, theirs) = (ours[offset], theirs[offset]);
         let bits = 0b11 << (heap.block % 4 * 2);
-        (ours & bits != theirs & bits).then_some(Difference::Byte { offset, ours, theirs })
+        (ours & !theirs & bits != 0).then_some(Difference::Byte { offset, ours, theirs })
     })
 }
 
