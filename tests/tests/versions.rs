@@ -241,6 +241,36 @@ fn an_upgrade_that_cannot_work_stops_nothing_and_leaves_nothing() {
     assert_eq!(value(&cluster.server, "SELECT count(*) FROM t"), "5000");
 }
 
+/// 18.6 is older than the format in which 15.20 stores composite values. Later releases of 18 know it.
+#[test]
+fn composite_values_are_upgraded_only_to_a_release_that_knows_their_format() {
+    let cluster = filled_cluster("upgrade-composite", V15, Plan::default());
+    let new = second_server(&cluster, V18);
+    sql::execute(
+        &mut cluster.connect(),
+        "CREATE TYPE pair AS (a int, b text); CREATE DOMAIN pairs AS pair[];
+         CREATE TABLE nested AS SELECT ARRAY[(1, 'one')::pair]::pairs AS content",
+    );
+    cluster.server.stop(ShutdownMode::Fast).unwrap();
+    let has_versions = |server: &Server| {
+        let headers = server.binaries.pg_config("--includedir-server").unwrap();
+        std::fs::read_to_string(headers.join("catalog/pg_attribute.h"))
+            .unwrap()
+            .contains("pg_attver")
+    };
+    if has_versions(&cluster.server) && !has_versions(&new) {
+        assert_refused(
+            &mut upgrade(&cluster, &new),
+            "composite values in public.nested.content of",
+        );
+        assert_nothing_is_left(&cluster, &new);
+    } else {
+        capture(&mut upgrade(&cluster, &new)).unwrap();
+        start(&cluster, &new);
+        assert_eq!(value(&new, "SELECT (content[1]).b FROM nested"), "one");
+    }
+}
+
 /// A service manager starts the old server again after the export. The new volume would lack its commits.
 #[test]
 fn an_upgrade_fails_if_the_old_volume_is_written_to_meanwhile() {

@@ -28,7 +28,7 @@ use types::Lsn;
 ///   quorumd --config /etc/quorumd.toml
 ///   quorumd --embedded --dir ./nodes --port-base 7100
 #[derive(Parser, Debug)]
-#[command(version, verbatim_doc_comment)]
+#[command(name = "quorumd", version, verbatim_doc_comment)]
 struct Flags {
     /// Read settings from this TOML file. It takes the same settings as the flags (node, az, listen, data, …); flags
     /// win.

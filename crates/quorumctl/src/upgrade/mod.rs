@@ -6,6 +6,7 @@
 //!
 //! The old volume is only read. A rehearsal takes the same steps while the old server runs, and discards the result.
 
+mod attribute_versions;
 mod old_volume;
 mod programs;
 mod workspace;
@@ -177,6 +178,9 @@ impl Upgrade {
         let superuser = self.old_programs.bootstrap_superuser(&old)?;
         self.new_programs
             .initdb(new, &superuser, &self.directory.volume.facts)?;
+        if !attribute_versions::are_known(&self.new_programs, new)? {
+            attribute_versions::remove(&self.old_programs, &old)?;
+        }
         // A copy must run no background worker: that of a subscription would consume changes that the original needs.
         add_settings(
             &old,

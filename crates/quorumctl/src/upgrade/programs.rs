@@ -1,6 +1,7 @@
 //! PostgreSQL's programs, as an upgrade runs them.
 
-use std::fs::{self, File};
+use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -13,7 +14,7 @@ use super::workspace::Workspace;
 /// How long `pg_ctl` waits for an import: a week.
 const IMPORT_TIMEOUT: &str = "--timeout=604800";
 /// How many lines of a log to quote in an error.
-const QUOTED_LINES: usize = 30;
+const QUOTED_LINES: usize = 80;
 
 /// The programs of one major version.
 pub struct Programs {
@@ -59,22 +60,34 @@ impl Programs {
     /// Returns the name of the role that `initdb` created in a stopped cluster. `pg_upgrade` must run as that role in both
     /// clusters (`check_is_install_user`, check.c, 17.12).
     pub fn bootstrap_superuser(&self, pgdata: &Path) -> Result<String> {
-        let query = pgdata.with_file_name("superuser.sql");
-        fs::write(
-            &query,
-            "SELECT rolname FROM pg_catalog.pg_authid WHERE oid = 10\n",
+        let mut names = self.query(
+            pgdata,
+            "template1",
+            "SELECT rolname AS value FROM pg_authid WHERE oid = 10",
         )?;
+        names.pop().context("the cluster has no bootstrap superuser")
+    }
+
+    /// Runs a statement in a stopped cluster, and returns the column `value` of its result.
+    pub fn query(&self, pgdata: &Path, database: &str, statement: &str) -> Result<Vec<String>> {
+        // The statement is far smaller than a pipe's buffer.
+        let (input, mut writer) = std::io::pipe()?;
+        writeln!(writer, "{}", statement.replace('\n', " "))?;
+        drop(writer);
         let mut server = self.command("postgres");
-        server.args(["--single", "-D"]).arg(pgdata).arg("template1");
-        let printed = output(server.stdin(File::open(query)?))?;
+        server.args([
+            "--single",
+            "-F",
+            "--exit_on_error=on",
+            "--search_path=pg_catalog",
+            "-D",
+        ]);
+        let printed = output(server.arg(pgdata).args(["--", database]).stdin(input))?;
         // The format is that of `printatt` (printtup.c, 15.18).
-        let name = printed
-            .split_once("rolname = \"")
-            .and_then(|(_, rest)| rest.split_once("\"\t"));
-        Ok(name
-            .with_context(|| format!("could not find the superuser's name in: {printed}"))?
-            .0
-            .to_owned())
+        let rows = printed.split("1: value = \"").skip(1);
+        Ok(rows
+            .filter_map(|row| Some(row.split_once("\"\t")?.0.to_owned()))
+            .collect())
     }
 
     /// Creates a cluster that `pg_upgrade` accepts for an old one with these facts. Locale and encoding do not matter, since
