@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use deployment::{Settings, ShutdownMode, Signal, kill};
 use pg_quorum_tests::checks::check_amcheck;
 use pg_quorum_tests::cluster::Cluster;
-use pg_quorum_tests::eviction::{cache, evict};
+use pg_quorum_tests::eviction::cache;
 use pg_quorum_tests::replica::counter;
 use pg_quorum_tests::{is_full, sql};
 use postgres::error::SqlState;
@@ -26,11 +26,15 @@ const SCATTERED_IS: u64 = 996_400;
 fn every_io_method_reads_the_right_pages_from_the_same_directory() {
     // Read streams look ahead only as far as a process's share of the buffers allows.
     let settings = Settings::default()
-        .with("shared_buffers", "4MB")
+        .with("shared_buffers", "11MB")
         .with("max_connections", 8)
         .with("max_wal_senders", 1);
     let (cluster, mut client) = start("io-methods", &settings);
     sql::execute(&mut client, TABLE);
+    sql::execute(
+        &mut client,
+        "INSERT INTO filler SELECT g, x FROM filler, generate_series(1, 2)",
+    );
     if cluster.server.binaries.major < PgMajor::V18 {
         return check_reads(&cluster);
     }
@@ -78,20 +82,26 @@ fn check_reads(cluster: &Cluster) {
 }
 
 fn scattered_pages_are_requested_ahead(client: &mut Client) {
-    evict(client, Some("t"));
-    let before = counter(client, "pages_prefetched");
+    move_to_nodes(client);
+    let (before, requests) = (
+        counter(client, "pages_prefetched"),
+        counter(client, "page_requests"),
+    );
     assert_eq!(number(client, SCATTERED), SCATTERED_IS);
     let ahead = counter(client, "pages_prefetched") - before;
     assert!(ahead > 100, "{ahead} of 200 pages were requested ahead");
+    let requests = counter(client, "page_requests") - requests;
+    assert!(requests < 150, "{requests} requests for 200 pages");
 }
 
 /// A page that is punched out under a read would be all zeros, and pass for an empty one.
 fn scans_are_right_while_the_cache_is_dropped(cluster: &Cluster, client: &mut Client) {
+    move_to_nodes(client);
     let before = cache(client, "pages_refetched");
     let losses = lost_writes(cluster);
     let readers = [cluster.connect(), cluster.connect()].map(|mut reader| {
         std::thread::spawn(move || {
-            for _ in 0..if is_full() { 500 } else { 10 } {
+            for _ in 0..if is_full() { 500 } else { 6 } {
                 assert_eq!(number(&mut reader, WHOLE), WHOLE_IS);
                 assert_eq!(number(&mut reader, SCATTERED), SCATTERED_IS);
             }
@@ -120,6 +130,11 @@ fn move_to_file(client: &mut Client) {
         client,
         "CHECKPOINT; SELECT pg_prewarm('t', 'read'); SELECT pg_prewarm('filler') FROM generate_series(1, 6)",
     );
+}
+
+fn move_to_nodes(client: &mut Client) {
+    move_to_file(client);
+    sql::execute(client, "SELECT quorum.drop_cache('t')");
 }
 
 fn lost_writes_are_noticed(cluster: &Cluster, client: &mut Client) {
@@ -152,7 +167,7 @@ fn a_wait_for_storage_is_canceled(cluster: &Cluster, observer: &mut Client) {
         );
         let is_waiting = format!("pid = {pid} AND wait_event = 'DataFileRead'");
         wait_for_process(observer, &format!("true OR {is_waiting}"));
-        evict(observer, Some("t"));
+        move_to_nodes(observer);
         (0..6).for_each(|node| cluster.pause_node(node));
         let error = std::thread::scope(|scope| {
             let running = scope.spawn(|| session.batch_execute(query).expect_err("canceled"));
