@@ -120,6 +120,7 @@ unsafe extern "C-unwind" fn at_transaction_event(event: XactEvent::Type, _argume
         }
         XactEvent::XACT_EVENT_PRE_PREPARE => expect_end(TWO_PHASE),
         XactEvent::XACT_EVENT_COMMIT | XactEvent::XACT_EVENT_PREPARE => {
+            wait_if_window_was_missed();
             count_wait();
             close_window();
             reads::end_transaction();
@@ -197,6 +198,26 @@ unsafe extern "C-unwind" fn open_window() {
     if !is_open {
         raise_commit_level();
         SINCE.set(Some(Instant::now()));
+    }
+}
+
+/// Waits for the quorum after a commit that has not asked for the time, because a library had done so earlier
+/// (`GetCurrentTransactionStopTimestamp`, xact.c 17.12). Its own wait may have been canceled or left out, and it must not be
+/// acknowledged then.
+fn wait_if_window_was_missed() {
+    if IN_WINDOW.load(Ordering::SeqCst) || ENDING.load(Ordering::SeqCst) != COMMIT {
+        return;
+    }
+    // SAFETY: in `CommitTransaction`, which holds off interrupts, and still has the transaction's ID.
+    unsafe {
+        if pg_sys::GetTopTransactionIdIfAny() == pg_sys::InvalidTransactionId {
+            return;
+        }
+        open_window();
+        if pg_sys::synchronous_commit.cast_unsigned() != SyncCommitLevel::SYNCHRONOUS_COMMIT_OFF {
+            pg_sys::XLogFlush(pg_sys::XactLastCommitEnd);
+            pg_sys::SyncRepWaitForLSN(pg_sys::XactLastCommitEnd, true);
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use deployment::Settings;
 use pg_quorum_tests::eviction::evict;
 use pg_quorum_tests::replica::{self, catch_up, wait_until};
-use pg_quorum_tests::sql;
+use pg_quorum_tests::{c_library, sql};
 use types::PgMajor;
 
 use crate::{number, start, wait_for_process};
@@ -45,6 +45,27 @@ fn a_commit_without_a_quorum_reaches_no_replica_and_outlasts_its_timeouts() {
         .expect("the session")
         .expect("the commit is acknowledged");
     wait_until(&mut reader, "SELECT sum(a) = 3 FROM t");
+}
+
+/// Since 17, such a commit does not read the clock, where the extension would raise its level.
+#[test]
+fn a_local_commit_whose_time_is_known_already_waits_for_the_quorum() {
+    let (mut cluster, mut observer) = start("stop-time", &Settings::default());
+    c_library::install(&cluster, "stop_time", &["stop_time() RETURNS timestamptz"]);
+    let mut writer = cluster.connect();
+    let pid = number(
+        &mut writer,
+        "SET synchronous_commit = local; SELECT pg_backend_pid()",
+    );
+    [0, 2, 4].into_iter().for_each(|node| cluster.kill_node(node));
+    let commit =
+        std::thread::spawn(move || writer.batch_execute("INSERT INTO filler VALUES (0, stop_time())"));
+    wait_for_process(&mut observer, &format!("pid = {pid} AND wait_event = 'SyncRep'"));
+    cluster.start_node(0);
+    commit
+        .join()
+        .expect("the session")
+        .expect("the commit is acknowledged");
 }
 
 /// A page gets a record for its hint bits if it is older than the server's redo point, which shows where that point is.
