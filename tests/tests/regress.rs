@@ -65,6 +65,15 @@ fn postgresqls_own_tests_pass() {
 /// The same with very few buffers and a cache of a few megabytes: pages are constantly dropped and fetched again.
 #[test]
 fn postgresqls_own_tests_pass_with_a_tiny_cache() {
+    pass_with_a_tiny_cache(PostgresTests::CoreRegression);
+}
+
+#[test]
+fn the_isolation_tests_pass_with_a_tiny_cache() {
+    pass_with_a_tiny_cache(PostgresTests::Isolation);
+}
+
+fn pass_with_a_tiny_cache(tests: PostgresTests) {
     let settings = Settings::default()
         .with("shared_buffers", "2MB")
         .with("pg_quorum.cache_size", "4MB");
@@ -73,13 +82,8 @@ fn postgresqls_own_tests_pass_with_a_tiny_cache() {
         ..Plan::default()
     };
     let cluster = Cluster::start_with("tiny-regression", plan);
-    for tests in [PostgresTests::CoreRegression, PostgresTests::Isolation] {
-        let directory = cluster.layout.root.join(format!("{tests:?}"));
-        println!(
-            "{tests:?} with a tiny cache: {} scripts",
-            tests.pass(&cluster.server, &directory)
-        );
-    }
+    let passed = tests.pass(&cluster.server, &cluster.layout.root.join("tiny"));
+    println!("{tests:?} with a tiny cache: {passed} scripts");
     let mut client = cluster.connect();
     sql::execute(&mut client, "CREATE EXTENSION pg_quorum");
     for counter in ["pages_dropped", "pages_refetched"] {
