@@ -101,6 +101,8 @@ impl ArchivedRig<'_> {
     }
 
     fn tps(&self, seconds: u32) -> Result<f64> {
+        // Warms up the server, which has just restarted.
+        pgbench(&self.rig.server, CLIENTS, 2)?;
         Ok(pgbench(&self.rig.server, CLIENTS, seconds)?.tps)
     }
 }

@@ -35,6 +35,10 @@ impl Progress {
             return;
         }
         let elapsed = since.elapsed();
+        // The first few bytes say nothing about the rate.
+        if done - before < total / 100 && elapsed < MAX_PAUSE / 3 {
+            return;
+        }
         self.next_line
             .set(now + (elapsed / 10).clamp(MIN_PAUSE, MAX_PAUSE));
         let seconds = elapsed.as_secs_f64() * total.saturating_sub(done) as f64 / (done - before) as f64;
