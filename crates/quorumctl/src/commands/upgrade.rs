@@ -1,7 +1,7 @@
 //! `quorumctl volume upgrade`: rehearses a major upgrade, stops the server, and performs the upgrade.
 
 use std::io::{IsTerminal, stdin};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -50,21 +50,51 @@ pub struct UpgradeFlags {
     /// A token for the new volume [default: issue one, if the authority's token.key is beside the file of --token]
     #[arg(long, value_name = "FILE")]
     new_token: Option<PathBuf>,
+    /// A token for the temporary volume of the rehearsal [default: issue one in the same way]
+    #[arg(long, value_name = "FILE")]
+    rehearsal_token: Option<PathBuf>,
 }
 
 pub async fn run(invocation: &Invocation<'_>, flags: &UpgradeFlags) -> Result<bool> {
-    let upgrade = plan(invocation, flags).await?;
-    let outcome = rehearse_and_perform(&upgrade, flags).await;
-    // Deleting the remains of a new volume needs its token.
-    if let (Some(issued), None) = (&upgrade.directory.token, &flags.new_token)
-        && !upgrade.has_new_volume.get()
-    {
-        drop(std::fs::remove_file(issued));
+    // An archive knows a volume by its UUID, so the rehearsal must not use that of the new volume.
+    let rehearsal = || {
+        plan(
+            invocation,
+            flags,
+            flags.rehearsal_token.as_deref(),
+            "--rehearsal-token",
+        )
+    };
+    if flags.check {
+        let rehearsal = rehearsal().await?;
+        let effort = rehearsal.rehearse().await?;
+        return print(invocation, &rehearsal, flags, &effort).map(|()| true);
     }
-    print(invocation, &upgrade, flags, &outcome?).map(|()| true)
+    let real = plan(invocation, flags, flags.new_token.as_deref(), "--new-token").await?;
+    let stop_command = stop_command(&real, flags).await?;
+    if stop_command.is_some() {
+        let rehearsal = rehearsal().await?;
+        ensure!(
+            rehearsal.directory.volume.volume != real.directory.volume.volume,
+            "--new-token and --rehearsal-token must be for different volumes"
+        );
+        eprint!("{}", forecast(&rehearsal.rehearse().await?));
+        ensure!(
+            flags.yes || ask("Stop the server and upgrade now?")?,
+            "nothing was stopped"
+        );
+    }
+    let effort = real.perform(stop_command).await?;
+    print(invocation, &real, flags, &effort).map(|()| true)
 }
 
-async fn plan(invocation: &Invocation<'_>, flags: &UpgradeFlags) -> Result<Upgrade> {
+/// Plans an upgrade into a new volume. `given_token` is the value of `token_flag`.
+async fn plan(
+    invocation: &Invocation<'_>,
+    flags: &UpgradeFlags,
+    given_token: Option<&Path>,
+    token_flag: &str,
+) -> Result<Upgrade> {
     ensure!(
         !rustix::process::geteuid().is_root(),
         "pg_upgrade does not run as root: run this command as the server's account"
@@ -82,11 +112,11 @@ async fn plan(invocation: &Invocation<'_>, flags: &UpgradeFlags) -> Result<Upgra
         volume: Some(old_volume),
         ..invocation.config()?
     };
-    let token = match &flags.new_token {
+    let token = match given_token {
         Some(path) => Some(TokenFile::new(std::path::absolute(path)?)),
-        None => old.transport.token.as_ref().map(volume_tokens::issue).transpose().context(
-            "the new volume needs a token of its own: create one with `quorumctl pki token --name NAME`, and pass it with --new-token",
-        )?,
+        None => old.transport.token.as_ref().map(volume_tokens::issue).transpose().with_context(|| format!(
+            "a new volume needs a token of its own: create one with `quorumctl pki token --name NAME`, and pass it with {token_flag}"
+        ))?,
     };
     directory.volume.volume = token
         .as_ref()
@@ -102,16 +132,15 @@ async fn plan(invocation: &Invocation<'_>, flags: &UpgradeFlags) -> Result<Upgra
         name: flags.name.clone(),
         tablespaces: flags.tablespaces.as_ref().map(std::path::absolute).transpose()?,
         preload: flags.preload.clone(),
+        is_token_issued: given_token.is_none(),
         has_new_volume: false.into(),
     })
 }
 
-async fn rehearse_and_perform(upgrade: &Upgrade, flags: &UpgradeFlags) -> Result<Effort> {
-    if flags.check {
-        return upgrade.rehearse().await;
-    }
+/// Returns the command that stops the volume's servers, or `None` if the writer is stopped already.
+async fn stop_command<'a>(upgrade: &Upgrade, flags: &'a UpgradeFlags) -> Result<Option<&'a str>> {
     let Some(writer) = running_writer(&upgrade.old).await? else {
-        return upgrade.perform(None).await;
+        return Ok(None);
     };
     let stop_command = flags.stop_command.as_deref().with_context(|| {
         format!("the volume is in use by {writer}: stop its servers, or name a --stop-command. To learn how long the upgrade takes, use --check")
@@ -120,12 +149,7 @@ async fn rehearse_and_perform(upgrade: &Upgrade, flags: &UpgradeFlags) -> Result
         flags.yes || stdin().is_terminal(),
         "the upgrade stops the server; confirm that with --yes"
     );
-    eprint!("{}", forecast(&upgrade.rehearse().await?));
-    ensure!(
-        flags.yes || ask("Stop the server and upgrade now?")?,
-        "nothing was stopped"
-    );
-    upgrade.perform(Some(stop_command)).await
+    Ok(Some(stop_command))
 }
 
 fn forecast(effort: &Effort) -> String {

@@ -41,6 +41,8 @@ pub struct Upgrade {
     pub tablespaces: Option<PathBuf>,
     /// Further libraries for `shared_preload_libraries`.
     pub preload: Vec<String>,
+    /// Whether the new volume's token, if any, was issued for this upgrade.
+    pub is_token_issued: bool,
     /// Whether this process has created the new volume, and has not deleted it again.
     pub has_new_volume: Cell<bool>,
 }
@@ -201,6 +203,18 @@ impl Upgrade {
         }
         let libraries = [&["pg_quorum".to_owned()], &self.preload[..]].concat();
         add_settings(&self.directory.pgdata, &preload_setting(&libraries))
+    }
+}
+
+impl Drop for Upgrade {
+    /// Removes a token that no volume needs.
+    fn drop(&mut self) {
+        if let Some(token) = &self.directory.token
+            && self.is_token_issued
+            && !self.has_new_volume.get()
+        {
+            drop(fs::remove_file(token));
+        }
     }
 }
 
