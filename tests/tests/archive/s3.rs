@@ -5,13 +5,36 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use deployment::Account;
-use pg_quorum_tests::ports::free_ports;
 use pg_quorum_tests::scratch::Scratch;
 use pg_quorum_tests::wait_for;
 
-use crate::archived::PATIENCE;
+use crate::archived::{PATIENCE, entries};
 
 pub const SECRET: &str = "secret-of-the-test";
+
+const PORTS: u16 = 8;
+
+/// Returns the Unix sockets of the server whose ports begin at `first`. SeaweedFS 4.18 names them by port alone and prefers
+/// them to TCP, so servers in two network namespaces would use each other's.
+fn sockets(first: u16) -> Vec<PathBuf> {
+    let mut paths = entries(Path::new("/tmp"));
+    paths.retain(|path| {
+        let name = path.to_string_lossy();
+        name.starts_with("/tmp/seaweedfs-")
+            && (first..first + PORTS).any(|port| name.ends_with(&format!("-{port}.sock")))
+    });
+    paths
+}
+
+fn choose_ports() -> u16 {
+    loop {
+        let first: u16 = rand::random_range(24_000..32_000);
+        let is_free = |port| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
+        if sockets(first).is_empty() && (first..first + PORTS).all(is_free) {
+            return first;
+        }
+    }
+}
 
 /// The server is killed when this is dropped.
 pub struct S3Server {
@@ -23,7 +46,7 @@ pub struct S3Server {
 impl S3Server {
     pub fn start(weed: &Path) -> S3Server {
         let scratch = Scratch::new(&Account::for_servers().expect("an account"), "s3");
-        let (dir, port) = (scratch.path(), free_ports(8));
+        let (dir, port) = (scratch.path(), choose_ports());
         let identity = serde_json::json!({
             "name": "test",
             "credentials": [{ "accessKey": "test", "secretKey": SECRET }],
@@ -115,5 +138,8 @@ impl Drop for S3Server {
     fn drop(&mut self) {
         drop(self.process.kill());
         drop(self.process.wait());
+        for socket in sockets(self.port) {
+            drop(fs::remove_file(socket));
+        }
     }
 }
