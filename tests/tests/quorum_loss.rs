@@ -300,7 +300,17 @@ fn no_kind_of_commit_is_acknowledged_without_a_quorum() {
         ("on", "SELECT run_in_worker('INSERT INTO t VALUES (6)')"),
         ("on", "SELECT commit_prepared_in_worker('five')"),
     ];
+    let can_flush_messages = cluster.server.binaries.major >= types::PgMajor::V17;
+    let messages = [
+        ("on", "SELECT pg_logical_emit_message(false, '', 'x'::text, true)"),
+        (
+            "on",
+            "SELECT pg_logical_emit_message(false, '', 'x'::bytea, true)",
+        ),
+    ];
     let threads: Vec<_> = statements
+        .into_iter()
+        .chain(messages.into_iter().filter(|_| can_flush_messages))
         .map(|(level, statement)| {
             let mut client = cluster.connect();
             sql::execute(&mut client, &format!("SET synchronous_commit = {level}"));
@@ -309,7 +319,7 @@ fn no_kind_of_commit_is_acknowledged_without_a_quorum() {
                 std::thread::spawn(move || sql::execute(&mut client, statement)),
             )
         })
-        .into();
+        .collect();
     std::thread::sleep(Duration::from_secs(3));
     for (statement, thread) in &threads {
         assert!(

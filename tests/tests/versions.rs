@@ -3,10 +3,11 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use deployment::{Binaries, Server, Settings, ShutdownMode, Signal, capture, kill};
+use deployment::{Account, Binaries, Server, Settings, ShutdownMode, Signal, capture, kill};
 use pg_quorum_tests::checks::check_amcheck;
 use pg_quorum_tests::cluster::{Cluster, Plan, refused_start};
 use pg_quorum_tests::ports::free_ports;
+use pg_quorum_tests::scratch::Scratch;
 use pg_quorum_tests::{is_full, sql, wait_for};
 use serde_json::Value;
 use types::PgMajor::{self, V15, V17, V18};
@@ -111,7 +112,15 @@ fn assert_nothing_is_left(cluster: &Cluster, new: &Server) {
 
 #[test]
 fn a_running_15_is_upgraded_to_17_and_the_same_nodes_then_serve_both() {
-    let cluster = filled_cluster("upgrade", V15, Plan::default());
+    let archive = Scratch::new(&Account::for_servers().unwrap(), "upgrade-archive");
+    let plan = Plan {
+        node_flags: vec![
+            format!("--archive={}", archive.path().display()),
+            "--archive-delay=1".to_owned(),
+        ],
+        ..Plan::default()
+    };
+    let cluster = filled_cluster("upgrade", V15, plan);
     let (old, new) = (&cluster.server, &second_server(&cluster, V17));
     // The last commit comes after the rehearsal.
     let stop = format!(
@@ -133,6 +142,18 @@ fn a_running_15_is_upgraded_to_17_and_the_same_nodes_then_serve_both() {
     cluster.start_server();
     assert_eq!(value(new, "SELECT count(*) FROM t WHERE body = 'last'"), "1");
     assert_eq!(value(new, CHECKSUM), value(old, CHECKSUM));
+
+    let restorable = "SELECT count(*) FROM quorum.archive WHERE oldest_restore_time IS NOT NULL";
+    for server in [old, new] {
+        wait_for("the volume is archived", Duration::from_secs(120), || {
+            value(server, restorable) == "1"
+        });
+    }
+    assert_eq!(
+        archive.path().read_dir().unwrap().count(),
+        2,
+        "a rehearsal is not archived"
+    );
 
     // Pruning and freezing have different records in the two versions.
     for statement in [

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use types::Lsn;
+use types::{Lsn, VolumeId};
 
 use crate::{
     ArchiveError, ArchivedFile, Inventory, Manifest, Result, SnapshotName, Timestamp, VolumeArchive, blocking,
@@ -40,6 +40,15 @@ pub struct RestorePlan {
 }
 
 impl VolumeArchive {
+    /// Whether the same archive also has `volume`.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn shares_store_with(&self, volume: VolumeId) -> Result<bool> {
+        let volumes = self.archive.volumes().await?;
+        Ok(volumes.iter().any(|identity| identity.volume == volume))
+    }
+
     /// Chooses the newest whole snapshot before the target, and reads the WAL from there to the target. `progress` gets the
     /// bytes that have been read, and the most that there will be.
     ///
@@ -54,6 +63,35 @@ impl VolumeArchive {
         };
         let inventory = self.inventory().await?;
         let manifest = self.choose_snapshot(&inventory, target).await?;
+        let mut plan = self.plan_from(&inventory, &manifest, target, progress).await?;
+        // A snapshot is dated by its last commit, so it may contain the beginning of a later DROP DATABASE.
+        while matches!(target, Target::Time(_)) && plan.end == plan.snapshot.applied {
+            let below = Target::Lsn(Lsn(plan.end.0.saturating_sub(1)));
+            let earlier = match self.choose_snapshot(&inventory, below).await {
+                Ok(previous)
+                    if target.is_before(&previous) || inventory.reach(previous.name.log_from) < plan.end =>
+                {
+                    break;
+                }
+                Ok(previous) => self.plan_from(&inventory, &previous, target, progress).await,
+                Err(error) => Err(error),
+            };
+            match earlier {
+                Ok(earlier) if earlier.end < plan.end => plan = earlier,
+                Err(error) if error.is_temporary() => return Err(error),
+                _ => break,
+            }
+        }
+        Ok(plan)
+    }
+
+    async fn plan_from(
+        &self,
+        inventory: &Inventory,
+        manifest: &Manifest,
+        target: Target,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<RestorePlan> {
         let SnapshotName {
             applied, log_from, ..
         } = manifest.name;
@@ -69,7 +107,7 @@ impl VolumeArchive {
             end: applied,
             time: manifest.time,
         };
-        let (mut records, mut read) = (self.records(&inventory, log_from..limit), applied);
+        let (mut records, mut read) = (self.records(inventory, log_from..limit), applied);
         while let Some(run) = records.next_run().await? {
             for record in run.iter().filter(|(_, end, _)| *end > applied) {
                 read = record.1;

@@ -41,7 +41,19 @@ impl NodeAdmin {
         name: Option<&VolumeName>,
         needed_bytes: u64,
     ) -> Result<SegmentId, CallError> {
+        self.request_segment(volume, name, needed_bytes, false).await
+    }
+
+    /// The segment of a drill is not archived.
+    pub(crate) async fn request_segment(
+        &self,
+        volume: VolumeId,
+        name: Option<&VolumeName>,
+        needed_bytes: u64,
+        is_drill: bool,
+    ) -> Result<SegmentId, CallError> {
         let request = v1::NewSegmentRequest {
+            is_drill,
             volume: uuid_to_wire(volume.0),
             needed_bytes,
             volume_name: name.map(ToString::to_string),

@@ -67,6 +67,29 @@ pub async fn create_volume(
     name: Option<&VolumeName>,
     progress: &dyn Fn(&str),
 ) -> Result<VolumeId, CreateError> {
+    create(config, system_identifier, name, false, progress).await
+}
+
+/// Like [`create_volume`], for a temporary volume that the nodes do not archive.
+///
+/// # Errors
+/// See [`CreateError`].
+pub async fn create_drill_volume(
+    config: &ClientConfig,
+    system_identifier: u64,
+    name: Option<&VolumeName>,
+    progress: &dyn Fn(&str),
+) -> Result<VolumeId, CreateError> {
+    create(config, system_identifier, name, true, progress).await
+}
+
+async fn create(
+    config: &ClientConfig,
+    system_identifier: u64,
+    name: Option<&VolumeName>,
+    is_drill: bool,
+    progress: &dyn Fn(&str),
+) -> Result<VolumeId, CreateError> {
     if config.nodes.len() < MEMBERS {
         return Err(CreateError::TooFewAddresses(config.nodes.len()));
     }
@@ -90,7 +113,12 @@ pub async fn create_volume(
         .iter()
         .map(|node| NodeAdmin::new(node.address, &config.transport));
     let admins = admins.collect::<Result<Vec<_>, _>>()?;
-    let created = join_all(admins.iter().map(|admin| admin.new_segment(volume, name, 0))).await;
+    let created = join_all(
+        admins
+            .iter()
+            .map(|admin| admin.request_segment(volume, name, 0, is_drill)),
+    )
+    .await;
     let members = chosen
         .iter()
         .zip(all_of(&chosen, created)?)

@@ -52,7 +52,7 @@ pub use appender::{
 pub use archive_watch::ArchiveWatch;
 pub use clone::{CloneError, Cloned, NewClone, clone_volume, new_system_identifier};
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
-pub use create::{CreateError, choose_nodes, create_volume};
+pub use create::{CreateError, choose_nodes, create_drill_volume, create_volume};
 pub use delete::{DeleteError, Deleted, delete_volume, running_writer};
 pub use error::CallError;
 pub use heal::{

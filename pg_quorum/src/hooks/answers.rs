@@ -5,6 +5,7 @@
 //!   they report.
 //! - `pg_xact_commit_timestamp`, `pg_xact_commit_timestamp_origin` and `pg_last_committed_xact` report a commit as soon
 //!   as its record is inserted (`RecordTransactionCommit`, xact.c 15.18).
+//! - Since 17, `pg_logical_emit_message` can be asked to flush a non-transactional message (`LogLogicalMessage`, message.c).
 //!
 //! Here a flush makes nothing durable, and a commit waits for the quorum only after all that. So the entries of these
 //! functions in the table of built-in functions point to this module, and such an answer also waits for the quorum.
@@ -37,13 +38,19 @@ static SESSION_PROGRESS: OnceLock<Function> = OnceLock::new();
 static COMMIT_TIMESTAMP: OnceLock<Function> = OnceLock::new();
 static COMMIT_TIMESTAMP_ORIGIN: OnceLock<Function> = OnceLock::new();
 static LAST_COMMITTED: OnceLock<Function> = OnceLock::new();
+static EMIT_TEXT: OnceLock<Function> = OnceLock::new();
+static EMIT_BYTEA: OnceLock<Function> = OnceLock::new();
+
+/// The OIDs of `pg_logical_emit_message`, whose names in fmgroids.h differ between versions.
+const EMIT_TEXT_OID: u32 = 3577;
+const EMIT_BYTEA_OID: u32 = 3578;
 
 /// Finds the pointers of these functions in the table. Called in `_PG_init`.
 ///
 /// # Errors
 /// The table is not exported, or does not contain them.
 pub fn find() -> Result<Vec<Patch>, ElfError> {
-    let functions: [(u32, &OnceLock<Function>, Function); 5] = [
+    let functions: [(u32, &OnceLock<Function>, Function); 7] = [
         (pg_sys::F_PG_REPLICATION_ORIGIN_PROGRESS, &PROGRESS, progress),
         (
             pg_sys::F_PG_REPLICATION_ORIGIN_SESSION_PROGRESS,
@@ -61,6 +68,8 @@ pub fn find() -> Result<Vec<Patch>, ElfError> {
             commit_timestamp_origin,
         ),
         (pg_sys::F_PG_LAST_COMMITTED_XACT, &LAST_COMMITTED, last_committed),
+        (EMIT_TEXT_OID, &EMIT_TEXT, emit_text),
+        (EMIT_BYTEA_OID, &EMIT_BYTEA, emit_bytea),
     ];
     functions
         .into_iter()
@@ -134,6 +143,29 @@ unsafe extern "C-unwind" fn last_committed(call: FunctionCallInfo) -> Datum {
         let row = original(&LAST_COMMITTED, call);
         wait_if(true);
         row
+    }
+}
+
+/// `pg_logical_emit_message(transactional boolean, prefix text, message text, flush boolean)`.
+unsafe extern "C-unwind" fn emit_text(call: FunctionCallInfo) -> Datum {
+    // SAFETY: the arguments that this function was called with.
+    unsafe { emit(&EMIT_TEXT, call) }
+}
+
+/// `pg_logical_emit_message(transactional boolean, prefix text, message bytea, flush boolean)`.
+unsafe extern "C-unwind" fn emit_bytea(call: FunctionCallInfo) -> Datum {
+    // SAFETY: the arguments that this function was called with.
+    unsafe { emit(&EMIT_BYTEA, call) }
+}
+
+/// # Safety
+/// `call` must be a call of this function.
+unsafe fn emit(function: &OnceLock<Function>, call: FunctionCallInfo) -> Datum {
+    // SAFETY: guaranteed by the caller. `flush` is read only in versions that have it.
+    unsafe {
+        let position = original(function, call);
+        wait_if((*call).nargs > 3 && argument(call, 0) == 0 && argument(call, 3) != 0);
+        position
     }
 }
 

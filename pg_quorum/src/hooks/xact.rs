@@ -203,7 +203,7 @@ unsafe extern "C-unwind" fn open_window() {
 
 /// Waits for the quorum after a commit that has not asked for the time, because a library had done so earlier
 /// (`GetCurrentTransactionStopTimestamp`, xact.c 17.12). Its own wait may have been canceled or left out, and it must not be
-/// acknowledged then.
+/// acknowledged then. This protects the acknowledgement, but not visibility: other sessions may see the commit already.
 fn wait_if_window_was_missed() {
     if IN_WINDOW.load(Ordering::SeqCst) || ENDING.load(Ordering::SeqCst) != COMMIT {
         return;

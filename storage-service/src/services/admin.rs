@@ -170,7 +170,8 @@ impl Admin for AdminService {
         };
         grant.may(Right::Write, label.volume)?;
         let segments = Arc::clone(&self.segments);
-        let added = spawn_blocking(move || segments.add_empty(&label, request.needed_bytes)).await;
+        let added =
+            spawn_blocking(move || segments.add_empty(&label, request.needed_bytes, request.is_drill)).await;
         let mut reply = v1::NewSegmentReply::default();
         match added.unwrap_or_else(|panic| Err(panic.into())) {
             Ok(segment) => reply.segment = uuid_to_wire(segment.0),

@@ -67,7 +67,7 @@ async fn a_scrape_has_the_nodes_figures_of_now() {
     let volume = types::VolumeId::random();
     let segment = node
         .segments()
-        .add_empty(&VolumeLabel { volume, name: None }, 0)
+        .add_empty(&VolumeLabel { volume, name: None }, 0, false)
         .expect("a segment");
     node.segments().open_volume(volume).await;
     let first = ask(endpoint.address(), "GET").await;

@@ -62,7 +62,7 @@ impl Site {
         let volume = VolumeId::random();
         let segment = node
             .segments()
-            .add_empty(&VolumeLabel { volume, name: None }, 0)
+            .add_empty(&VolumeLabel { volume, name: None }, 0, false)
             .expect("a segment");
         Site {
             scratch,

@@ -22,8 +22,10 @@ fn with_byte(file: &[u8], at: impl Fn(usize) -> usize, value: u8) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_node_leaves_a_segment_of_a_later_release_as_it_is() {
     let mut six = Six::start().await;
-    let end = six.import().await.commit(1).await;
+    let mut writer = six.import().await;
+    let end = writer.commit(1).await;
     six.wait_for_log(0, end).await;
+    drop(writer);
     let path = six
         .directory(0)
         .join(format!("segments/{}/segment.meta", six.segment(0).id()));

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use deployment::{
-    Account, Binaries, as_root, bare_root_archive, capture, debian_release, package_directory, workspace_root,
+    Account, Binaries, RELEASE_TEST_DISKS, as_root, bare_root_archive, capture, debian_release,
+    package_directory, workspace_root,
 };
 use pg_quorum_tests::scratch::Scratch;
 use types::PgMajor;
@@ -56,7 +57,7 @@ fn install_and_run(major: PgMajor) {
         "--kill-child",
         "sh",
         "-c",
-        enter,
+        &format!("{RELEASE_TEST_DISKS}; {enter}"),
     ]);
     let said = capture(unshare.arg(&root).arg(major.to_string())).unwrap();
     println!("Debian {}, PostgreSQL {major}:\n{said}", debian_release(major));

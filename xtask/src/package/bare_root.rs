@@ -2,7 +2,9 @@
 //! packages lie in apt's cache there, so that the test needs no network.
 
 use anyhow::{Result, anyhow};
-use deployment::{Binaries, CACHE_DIRECTORY, as_root, bare_root_archive, capture, debian_release, run};
+use deployment::{
+    Binaries, CACHE_DIRECTORY, RELEASE_TEST_DISKS, as_root, bare_root_archive, capture, debian_release, run,
+};
 use types::PgMajor;
 
 use crate::{report, setup};
@@ -33,7 +35,9 @@ fn bootstrap_one(major: PgMajor) -> Result<()> {
     // The namespace keeps mmdebstrap's mounts from outliving it.
     capture(
         as_root("unshare")?
-            .args(["--mount", "mmdebstrap", "--mode=root", "--variant=apt"])
+            .args(["--mount", "sh", "-c"])
+            .arg(format!(r#"{RELEASE_TEST_DISKS}; exec "$0" "$@""#))
+            .args(["mmdebstrap", "--mode=root", "--variant=apt"])
             .args(["--skip=cleanup/apt", "--dpkgopt=force-unsafe-io"])
             .arg(format!(
                 "--customize-hook=APT_CONFIG=$MMDEBSTRAP_APT_CONFIG {download}"

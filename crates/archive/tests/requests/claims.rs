@@ -343,3 +343,18 @@ fn wal_that_a_listing_has_passed_by_is_no_gap() {
     world.set_objects(&all);
     assert_eq!(block_on(listing).unwrap().gaps(), []);
 }
+
+#[test]
+fn a_restore_to_a_time_avoids_a_snapshot_inside_a_later_transaction() {
+    let mut world = World::new(None);
+    world.pass_day(0, 1);
+    let end = world.commit(2);
+    world.now = day(2);
+    world.fill(100);
+    let snapshot = world.snapshot(1, &["old"]);
+    world.archive_wal();
+    world.archive_snapshot(snapshot);
+    world.commit(4);
+    world.archive_wal();
+    assert_eq!(world.try_restore(Target::Time(day(3))).unwrap().end, end);
+}

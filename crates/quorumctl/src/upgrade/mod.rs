@@ -19,7 +19,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use client::{ClientConfig, create_volume, delete_volume};
+use client::{ClientConfig, create_drill_volume, create_volume, delete_volume};
 use pgdata::{AuthMethod, NewDirectory};
 use quorum::segment::ANY_CLUSTER;
 use token::TokenFile;
@@ -65,7 +65,7 @@ impl Upgrade {
     /// Upgrades the volume's current content, and discards the result.
     pub async fn rehearse(&self) -> Result<Effort> {
         eprintln!("quorumctl: rehearsing the upgrade");
-        let workspace = self.begin().await?;
+        let workspace = self.begin(true).await?;
         let outcome = self.copy(&workspace, None).await;
         self.delete_new_volume().await;
         outcome.context("the rehearsal failed; nothing was stopped or changed")
@@ -73,7 +73,7 @@ impl Upgrade {
 
     /// Runs the command that stops the servers, if any, and upgrades. A failure leaves no new volume and no files.
     pub async fn perform(&self, stop_command: Option<&str>) -> Result<Effort> {
-        let workspace = self.begin().await?;
+        let workspace = self.begin(false).await?;
         let outcome = self.stop_and_copy(&workspace, stop_command).await;
         match outcome {
             Ok(_) => workspace.keep_results(),
@@ -89,10 +89,14 @@ impl Upgrade {
         config
     }
 
-    async fn begin(&self) -> Result<Workspace> {
+    async fn begin(&self, is_rehearsal: bool) -> Result<Workspace> {
         let workspace = Workspace::claim(&self.directory.pgdata, self.tablespaces.as_deref())?;
         let progress = |text: &str| eprintln!("quorumctl: {text}");
-        create_volume(&self.new_config(), ANY_CLUSTER, self.name.as_ref(), &progress).await?;
+        if is_rehearsal {
+            create_drill_volume(&self.new_config(), ANY_CLUSTER, self.name.as_ref(), &progress).await?;
+        } else {
+            create_volume(&self.new_config(), ANY_CLUSTER, self.name.as_ref(), &progress).await?;
+        }
         self.has_new_volume.set(true);
         Ok(workspace)
     }

@@ -33,7 +33,7 @@ use crate::segment::Segment;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The file in a segment's directory with its last report.
 const REPORT_FILE: &str = "archive.json";
-/// The file that marks the segment of a drill, which is not archived.
+/// The file that marks the segment of a drill or of an upgrade's rehearsal, which is not archived.
 pub(super) const DRILL_FILE: &str = "drill";
 
 /// The settings of a node's archive.

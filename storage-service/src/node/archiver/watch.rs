@@ -108,11 +108,17 @@ impl Member {
         let is_stalled = state
             .busy_since
             .is_some_and(|since| since.elapsed() >= STALL_PATIENCE);
+        // This member keeps its own turn, so WAL and retries go on even if all snapshots fail. A snapshot is no reason to
+        // call in a member that would leave a gap in the WAL.
+        let needs_help = state.snapshot_failure.is_some()
+            && peers
+                .values()
+                .all(|peer| peer.continues_archive || !peer.can_upload);
         let report = ArchiveReport {
             url,
             summary: state.summary,
             revision: state.revision,
-            can_upload: fit_since.is_some() && state.wal_failure.is_none() && !is_stalled,
+            can_upload: fit_since.is_some() && state.wal_failure.is_none() && !is_stalled && !needs_help,
             continues_archive,
             lag: state.lag(),
             problem: self.problem(&state),

@@ -12,6 +12,7 @@ use tokio::task::spawn_blocking;
 use types::SegmentId;
 
 use super::{Entry, ListedSegment, Segments};
+use crate::node::archiver::DRILL_FILE;
 use crate::node::{NoAnswer, VolumeLabel};
 use crate::segment::Segment;
 
@@ -41,9 +42,17 @@ impl Segments {
     ///
     /// # Errors
     /// `NoSpace` if the node is draining or has too little room, or the disk fails.
-    pub fn add_empty(&self, label: &VolumeLabel, needed_bytes: u64) -> Result<SegmentId, NoAnswer> {
+    pub fn add_empty(
+        &self,
+        label: &VolumeLabel,
+        needed_bytes: u64,
+        is_drill: bool,
+    ) -> Result<SegmentId, NoAnswer> {
         self.check_room(needed_bytes)?;
         self.add(label, |dir, segment| {
+            if is_drill {
+                self.disk().replace(&dir.join(DRILL_FILE), &[])?;
+            }
             let meta = SegmentMeta::formatted(self.config.name.clone(), segment);
             Segment::format(&**self.disk(), dir, &meta)
         })

@@ -12,7 +12,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use archive::{RestorePlan, Target, Timestamp, VolumeArchive};
 use clap::Args;
 use client::{
-    ClientConfig, Restore, RestoreRequest, RestoreStep, Transport, choose_nodes, new_system_identifier,
+    ClientConfig, Restore, RestoreRequest, RestoreStep, Transport, VolumeList, choose_nodes,
+    new_system_identifier,
 };
 use serde::Serialize;
 use token::TokenFile;
@@ -206,7 +207,11 @@ impl Restoring<'_> {
         }
         let nodes = choose_nodes(config).await?;
         let token = match &self.flags.new_token {
-            Some(path) => Some(TokenFile::new(std::path::absolute(path)?)),
+            Some(path) => {
+                let token = TokenFile::new(std::path::absolute(path)?);
+                self.check_unused(config, &token).await?;
+                Some(token)
+            }
             None => config
                 .transport
                 .token
@@ -226,6 +231,21 @@ impl Restoring<'_> {
             nodes,
             fetched: None,
         })
+    }
+
+    /// The chosen nodes cannot tell whether other nodes have the token's volume.
+    async fn check_unused(&self, config: &ClientConfig, token: &TokenFile) -> Result<()> {
+        let (volume, mut config) = (token.volume()?, config.clone());
+        config.volume = Some(volume);
+        config.transport.token = Some(token.clone());
+        let existing = VolumeList::query(&config).await?;
+        if existing.0.iter().any(|listed| listed.volume == volume) {
+            bail!("volume {volume} already exists: --new-token must be for a new volume");
+        }
+        if !self.is_drill && self.archive.shares_store_with(volume).await? {
+            bail!("volume {volume} is already in the archive: --new-token must be for a new volume");
+        }
+        Ok(())
     }
 
     fn prepare(
