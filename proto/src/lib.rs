@@ -4,6 +4,7 @@
 //! strict: a missing message, a UUID of the wrong length or an unknown number is an error.
 
 pub mod convert;
+pub mod frames;
 
 pub mod v1 {
     #![allow(missing_docs, clippy::all, clippy::pedantic)] // generated code
@@ -15,4 +16,4 @@ pub use convert::WireError;
 /// The version of the protocol, which a node reports in its status. A client needs nodes of at least its own version.
 pub const VERSION: u64 = 3;
 /// The oldest version of a client that a node of this version serves.
-pub const OLDEST_CLIENT_VERSION: u64 = 2;
+pub const OLDEST_CLIENT_VERSION: u64 = 3;

@@ -11,7 +11,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, version};
 
 /// ALPN name of HTTP/2, which gRPC uses.
-const HTTP2: &[u8] = b"h2";
+pub(crate) const HTTP2: &[u8] = b"h2";
 
 /// The reason that TLS files cannot be used.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
@@ -109,13 +109,12 @@ impl TlsFiles {
         server.alpn_protocols = vec![HTTP2.to_vec()];
         // Disable session resumption, so that each connection is checked against the current files.
         server.send_tls13_tickets = 0;
-        let mut client = ClientConfig::builder_with_provider(provider)
+        let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&version::TLS13])
             .map_err(mismatch)?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)
             .map_err(mismatch)?;
-        client.alpn_protocols = vec![HTTP2.to_vec()];
         Ok(Loaded {
             server: Arc::new(server),
             client: Arc::new(client),

@@ -3,18 +3,20 @@
 //!
 //! * [`TlsFiles`]: the three files that a process is configured with
 //! * [`Tls`]: their content, read again when they change, so that certificates are renewed without a restart
-//! * [`channel`]: the client side
+//! * [`channel`], [`connect`]: the client side
 //! * [`incoming`]: the server side
 //!
 //! Invariant: a process with [`Tls`] neither sends nor accepts a request in the clear. Established connections are not
 //! checked again: an expired or replaced certificate affects only new connections.
 
 mod channel;
+mod connection;
 mod files;
 mod incoming;
 mod tls;
 
-pub use channel::channel;
+pub use channel::{channel, connect};
+pub use connection::{Caller, Connection, Peer};
 pub use files::{TlsError, TlsFiles};
-pub use incoming::{Caller, Connection, Peer, incoming};
+pub use incoming::{Accepted, incoming};
 pub use tls::Tls;

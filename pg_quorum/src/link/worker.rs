@@ -42,6 +42,8 @@ const STATUS_EVERY: Duration = Duration::from_secs(1);
 const WRITE_GRACE: Duration = Duration::from_millis(50);
 /// How long to check it without sleeping.
 const SPIN: Duration = Duration::from_micros(30);
+/// How long commits may gather while the previous ones wait for the quorum.
+const LONGEST_GATHERING: Duration = Duration::from_millis(20);
 /// How often to check the progress of segments that have much WAL to index.
 const INDEX_POLL: Duration = Duration::from_millis(10);
 /// How often to count the remaining sessions while the server stops.
@@ -186,8 +188,8 @@ impl Worker {
         loop {
             worker::reload_configuration_if_asked();
             self.state.publish_indexed(self.appender.indexed());
-            let has_shipped = self.ship_written().await?;
             self.take_durability();
+            let has_shipped = !self.is_gathering() && self.ship_written()?;
             if let Some(fenced) = self.take_renewal()? {
                 return Ok(End::Fenced(fenced));
             }
@@ -214,15 +216,25 @@ impl Worker {
                     is_everything_durable,
                 });
             }
-            if !has_shipped {
+            if has_shipped && !self.is_gathering() {
+                tokio::task::yield_now().await;
+            } else {
                 self.sleep(now).await?;
             }
         }
     }
 
-    /// Ships one batch of what has been written. Returns false if there is none. The runtime gets a turn after each
-    /// batch.
-    async fn ship_written(&mut self) -> anyhow::Result<bool> {
+    /// Whether new WAL should wait for the acknowledgement of the last batch, and leave as one batch then (group commit). That
+    /// is so if both are small.
+    fn is_gathering(&self) -> bool {
+        self.in_flight.back().is_some_and(|last| {
+            let bytes = last.bytes + server::written_lsn().bytes_since(last.end);
+            bytes < self.settings.limits.pipelined_bytes as u64 && last.since.elapsed() < LONGEST_GATHERING
+        }) && !worker::stop_requested()
+    }
+
+    /// Ships one batch of what has been written. Returns false if there is none.
+    fn ship_written(&mut self) -> anyhow::Result<bool> {
         let writes = self.state.wal_writes();
         let is_news = writes != self.writes_seen;
         if is_news {
@@ -250,7 +262,6 @@ impl Worker {
             since: Instant::now(),
         });
         self.appender.append(batch);
-        tokio::task::yield_now().await;
         Ok(true)
     }
 
@@ -405,12 +416,14 @@ impl Worker {
 
     async fn sleep(&mut self, now: Instant) -> anyhow::Result<()> {
         let is_hot = now < self.hot_until;
-        self.state.set_worker_sleeps(true);
-        if self.state.wal_writes() != self.writes_seen {
+        // Writes need not wake a worker that waits for an acknowledgement.
+        let is_gathering = self.is_gathering();
+        self.state.set_worker_sleeps(!is_gathering);
+        if !is_gathering && self.state.wal_writes() != self.writes_seen {
             self.state.set_worker_sleeps(false);
             return Ok(());
         }
-        let longest = if is_hot {
+        let longest = if is_hot || is_gathering {
             Duration::from_millis(1)
         } else if self.handover.is_some() {
             handover::POLL

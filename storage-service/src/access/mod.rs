@@ -78,6 +78,16 @@ impl Access {
         request.extensions_mut().insert(grant);
         Ok(request)
     }
+
+    /// Returns the permissions of a stream that is not a gRPC request.
+    pub fn grant(self: &Arc<Access>, caller: Caller, token: Option<&str>) -> Grant {
+        let without_token = Grant {
+            access: Arc::clone(self),
+            caller: Some(caller),
+            token: None,
+        };
+        without_token.with_token(token)
+    }
 }
 
 /// The reason for a refusal.

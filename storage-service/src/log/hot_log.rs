@@ -4,7 +4,8 @@
 //!  connections ──append──▶ queue ──▶ one writer thread: takes all that waits, one write, one fdatasync
 //!                                        └──▶ SCL ──▶ observer (the segment)
 //! ```
-//! While a sync is in progress, the next group forms in the queue.
+//! While a sync is in progress, the next group forms in the queue. A connection's own thread may take the writer thread's
+//! turn for a small group, which saves two wake-ups.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,6 +37,8 @@ const ALLOCATED_AHEAD_BYTES: u64 = 1 << 20;
 const FIRST_AHEAD_BYTES: u64 = 64 << 10;
 /// Size from which a write extends the file itself, without zeros written ahead.
 const LARGE_WRITE_BYTES: u64 = 128 << 10;
+/// Size from which a group is left to the writer thread, so that its connection can receive the next one meanwhile.
+const HANDED_OVER_BYTES: usize = 64 << 10;
 /// Capacity of the write buffer to keep between writes.
 const KEPT_BUFFER_BYTES: usize = 1 << 20;
 /// Bytes to write, and remove again, to check whether a full disk has room.
@@ -104,7 +107,7 @@ pub enum Appended {
     Unwritable,
 }
 
-/// Receives the writer thread's results. Called without any of the log's locks held.
+/// Receives the results of writes. Called without any of the log's locks held.
 pub trait LogObserver: Send + Sync {
     /// Everything below `scl` is durable.
     fn synced(&self, scl: Lsn);
@@ -141,9 +144,30 @@ struct Queue {
     /// End of the records received, whether they are durable, being written or waiting.
     received_end: Lsn,
     is_writing: bool,
+    /// The threads in [`HotLog::write_on_this_thread`]. Each will write what is queued, or wake the writer thread.
+    volunteers: usize,
     /// Set if a write failed. Cleared when there is room again, but never after another kind of failure.
     failed: Option<WriteFailure>,
     stop: bool,
+}
+
+impl Queue {
+    /// Begins a write, and returns its frames.
+    fn take_group(&mut self) -> Vec<Frame> {
+        assert!(!self.is_writing, "two threads write the log");
+        self.is_writing = true;
+        let mut bytes = 0;
+        let fits = self.frames.iter().position(|frame| {
+            bytes += frame.stored_bytes();
+            bytes > MAX_WRITE_BYTES
+        });
+        let frames = match fits {
+            None => std::mem::take(&mut self.frames),
+            Some(count) => self.frames.drain(..count.max(1)).collect(),
+        };
+        self.bytes -= frames.iter().map(Frame::stored_bytes).sum::<usize>();
+        frames
+    }
 }
 
 /// The durable part of the log, which is all that readers see.
@@ -212,6 +236,7 @@ impl HotLog {
                 bytes: 0,
                 received_end: found.scl,
                 is_writing: false,
+                volunteers: 0,
                 failed: None,
                 stop: false,
             }),
@@ -331,16 +356,40 @@ impl HotLog {
         queue.received_end = frame.end;
         queue.bytes += frame.stored_bytes();
         queue.frames.push(frame);
-        if !queue.is_writing {
+        if !queue.is_writing && queue.volunteers == 0 {
             self.has_work.notify_one();
         }
         Appended::Queued { records }
+    }
+
+    /// Calls `append`, and then writes and syncs what it has queued, unless that is much or a write is in progress. The caller
+    /// must hold no lock that the observer takes.
+    pub fn write_on_this_thread<T>(&self, append: impl FnOnce() -> T) -> T {
+        let _abort = AbortOnPanic;
+        self.queue.lock().volunteers += 1;
+        let appended = append();
+        let mut queue = self.queue.lock();
+        queue.volunteers -= 1;
+        if queue.is_writing || queue.frames.is_empty() {
+            return appended;
+        }
+        if queue.bytes >= HANDED_OVER_BYTES {
+            self.has_work.notify_one();
+        } else {
+            let mut buffer = BytesMut::with_capacity(queue.bytes);
+            let frames = queue.take_group();
+            drop(queue);
+            self.write_group(frames, &mut buffer);
+        }
+        appended
     }
 
     /// Waits until everything that was received is durable or thrown away. Returns the SCL.
     pub fn drain(&self) -> Lsn {
         let mut queue = self.queue.lock();
         while queue.is_writing || !queue.frames.is_empty() {
+            // A volunteer may be waiting for a lock of the caller.
+            self.has_work.notify_one();
             self.is_idle.wait(&mut queue);
         }
         drop(queue);
@@ -523,54 +572,45 @@ impl HotLog {
         let _abort = AbortOnPanic;
         let mut buffer = BytesMut::with_capacity(KEPT_BUFFER_BYTES);
         while let Some(frames) = self.wait_for_work() {
-            let written = self.write_and_sync(frames, &mut buffer);
+            self.write_group(frames, &mut buffer);
             if buffer.capacity() > KEPT_BUFFER_BYTES {
                 buffer = BytesMut::with_capacity(KEPT_BUFFER_BYTES);
             }
-            let observer = self.observer.get().and_then(Weak::upgrade);
-            match written {
-                Ok(scl) => {
-                    if let Some(observer) = observer {
-                        observer.synced(scl);
-                    }
-                }
-                Err(error) => {
-                    self.throw_away_queue(&error);
-                    if let Some(observer) = observer {
-                        observer.failed(&error);
-                    }
-                }
-            }
-            let mut queue = self.queue.lock();
-            queue.is_writing = false;
-            if queue.frames.is_empty() {
-                self.is_idle.notify_all();
-            }
         }
-        self.is_idle.notify_all();
     }
 
-    /// Returns the frames of the next write, or `None` if there are none and the log is stopped.
+    /// Returns the frames of the next write, or `None` if everything is written and the log is stopped.
     fn wait_for_work(&self) -> Option<Vec<Frame>> {
         let mut queue = self.queue.lock();
-        while queue.frames.is_empty() {
-            if queue.stop {
+        while queue.is_writing || queue.frames.is_empty() {
+            if queue.stop && !queue.is_writing {
                 return None;
             }
             self.has_work.wait(&mut queue);
         }
-        queue.is_writing = true;
-        let mut bytes = 0;
-        let fits = queue.frames.iter().position(|frame| {
-            bytes += frame.stored_bytes();
-            bytes > MAX_WRITE_BYTES
-        });
-        let frames = match fits {
-            None => std::mem::take(&mut queue.frames),
-            Some(count) => queue.frames.drain(..count.max(1)).collect(),
-        };
-        queue.bytes -= frames.iter().map(Frame::stored_bytes).sum::<usize>();
-        Some(frames)
+        Some(queue.take_group())
+    }
+
+    /// Carries out the write that [`Queue::take_group`] has begun.
+    fn write_group(&self, frames: Vec<Frame>, buffer: &mut BytesMut) {
+        let written = self.write_and_sync(frames, buffer);
+        if let Err(error) = &written {
+            self.throw_away_queue(error);
+        }
+        if let Some(observer) = self.observer.get().and_then(Weak::upgrade) {
+            match written {
+                Ok(scl) => observer.synced(scl),
+                Err(error) => observer.failed(&error),
+            }
+        }
+        let mut queue = self.queue.lock();
+        queue.is_writing = false;
+        if queue.frames.is_empty() {
+            self.is_idle.notify_all();
+        }
+        if queue.stop || !queue.frames.is_empty() {
+            self.has_work.notify_one();
+        }
     }
 
     fn write_and_sync(&self, mut frames: Vec<Frame>, buffer: &mut BytesMut) -> io::Result<Lsn> {

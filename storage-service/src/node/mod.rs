@@ -30,10 +30,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::v1;
+use tls::Connection;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
 use tonic::Request;
 use tonic::service::InterceptorLayer;
 use tonic::service::interceptor::InterceptedService;
@@ -52,10 +54,10 @@ use crate::metrics::ObservedNode;
 use crate::segment::catch_up::MAX_MESSAGE_BYTES;
 use crate::services::{
     AdminService, PagesService, PeerService, SegmentService, SlotsService, StateService, SuccessionService,
-    WalService,
+    WalService, serve_appends,
 };
 
-/// HTTP/2 windows, large enough that a stream of appends does not wait for window updates.
+/// HTTP/2 windows, large enough that an import does not wait for window updates.
 pub const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 pub const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 /// How often to probe a connection, and how long to wait for the response. A client that has vanished must not hold
@@ -168,7 +170,7 @@ async fn serve(listener: TcpListener, node: ObservedNode, stopped: oneshot::Rece
         access,
     } = node;
     let name = &segments.config().name;
-    let incoming = ReceiverStream::new(tls::incoming(listener, segments.config().tls.clone()));
+    let incoming = grpc_connections(listener, Arc::clone(&segments), Arc::clone(&access));
     let segments = || Arc::clone(&segments);
     let admin = AdminService::new(segments());
     let succession = SuccessionService::new(segments());
@@ -201,6 +203,27 @@ async fn serve(listener: TcpListener, node: ObservedNode, stopped: oneshot::Rece
     if let Err(error) = served.await {
         tracing::error!(node = %name, "the server has ended: {error}");
     }
+}
+
+/// Returns the connections for gRPC. Append streams are served on the side, until the result is dropped.
+fn grpc_connections(
+    listener: TcpListener,
+    segments: Arc<Segments>,
+    access: Arc<Access>,
+) -> impl Stream<Item = io::Result<Connection>> {
+    let mut appends = JoinSet::new();
+    ReceiverStream::new(tls::incoming(listener, segments.config().tls.clone())).filter_map(move |accepted| {
+        if accepted.first_byte != proto::frames::FIRST_BYTE {
+            return Some(Ok(accepted.connection));
+        }
+        while appends.try_join_next().is_some() {}
+        appends.spawn(serve_appends(
+            accepted.connection,
+            Arc::clone(&segments),
+            Arc::clone(&access),
+        ));
+        None
+    })
 }
 
 fn disk_of(config: &NodeConfig) -> Arc<dyn Disk> {

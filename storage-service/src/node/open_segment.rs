@@ -27,6 +27,8 @@ const SETTLE_POLL: Duration = Duration::from_millis(5);
 
 /// How many clones of one segment may be in the making. Each takes a thread while it waits for its client.
 const CLONES_AT_A_TIME: usize = 4;
+/// How many Append streams one segment may have. Each takes a thread.
+const APPEND_STREAMS: usize = 128;
 
 /// An open segment. It is not closed for being idle while a request holds it.
 pub struct OpenSegment {
@@ -38,6 +40,7 @@ pub struct OpenSegment {
     pub archiver: Option<Arc<Archiver>>,
     pub(super) backtrack: Arc<Backtrack>,
     pub(super) clone_permits: Semaphore,
+    pub append_permits: Arc<Semaphore>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -118,6 +121,7 @@ impl OpenSegment {
             derived,
             page_request_time: Latency::default(),
             clone_permits: Semaphore::new(CLONES_AT_A_TIME),
+            append_permits: Arc::new(Semaphore::new(APPEND_STREAMS)),
             tasks: Mutex::default(),
         })
     }

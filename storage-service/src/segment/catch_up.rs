@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -29,6 +30,8 @@ const PULL_PATIENCE: Duration = Duration::from_secs(5);
 /// How much pulled log may wait for the disk, so that several chunks share a sync.
 const PULLED_AHEAD_BYTES: u64 = 8 << 20;
 const KEEPALIVE: Duration = Duration::from_secs(3);
+/// How many rounds of gossip to leave out while all members have the same log and nothing changes.
+const SKIPPED_ROUNDS: u32 = 20;
 
 /// The reason why a peer did not provide the requested log.
 #[derive(Debug, thiserror::Error)]
@@ -62,12 +65,22 @@ impl Segment {
     pub async fn catch_up(self: Arc<Segment>) {
         let mut clients: HashMap<String, PeerClient<Channel>> = HashMap::new();
         let mut scl_before = Lsn::INVALID;
+        let (mut agreed, mut skipped) = (None, 0);
         loop {
             let pause = tokio::time::timeout(self.settings.gossip_interval, self.catch_up_now.notified());
             let is_urgent = pause.await.is_ok();
             let Some(membership) = self.membership() else {
                 continue;
             };
+            let view = *self.view.borrow();
+            let state = Some((view, membership.clone()));
+            let has_news =
+                self.has_differing_peer.swap(false, Ordering::Relaxed) || is_urgent || !self.is_log_sound();
+            // Members take turns at an archive by their recent reports.
+            if state == agreed && !has_news && self.archive.own().is_none() && skipped < SKIPPED_ROUNDS {
+                skipped += 1;
+                continue;
+            }
             clients.retain(|address, _| membership.members.iter().any(|member| member.address == *address));
             self.peers
                 .lock()
@@ -81,6 +94,10 @@ impl Segment {
                 .collect();
             let asked = peers.iter().map(|(member, peer)| self.ask(member, peer.clone()));
             let answers: Vec<PeerAnswer> = join_all(asked).await.into_iter().flatten().collect();
+            let is_equal = |answer: &PeerAnswer| (answer.scl, answer.vdl) == (view.scl, view.scl);
+            let is_settled = view.scl.is_valid() && view.promised == view.started;
+            let all_agree = answers.len() == peers.len() && answers.iter().all(is_equal);
+            (agreed, skipped) = (state.filter(|_| is_settled && all_agree), 0);
             self.check_for_rollback(&answers);
             self.take_offers(&answers).await;
             let told: Vec<Membership> = answers
@@ -99,6 +116,10 @@ impl Segment {
                 self.pull_what_is_wanted(&peers).await;
             }
         }
+    }
+
+    fn is_log_sound(&self) -> bool {
+        !self.is_log_suspect.load(Ordering::Relaxed) && self.log.holes().is_empty()
     }
 
     /// Stores a peer's report. Its VDL is trusted if it is under the same history. The peer's log holds nothing below
@@ -257,6 +278,9 @@ impl Segment {
         let heard = asker.map_or_else(Progress::default, |peer| peer.most);
         drop(peers);
         self.check_context(&question.context)?;
+        if question.intact != self.log.scl() {
+            self.has_differing_peer.store(true, Ordering::Relaxed);
+        }
         let offer = question
             .asker
             .filter(|_| question.wants_offer)

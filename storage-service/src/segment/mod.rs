@@ -126,6 +126,8 @@ pub struct Segment {
     left_behind: Mutex<Option<String>>,
     /// Whether a reader has found something in the log that was never written.
     is_log_suspect: AtomicBool,
+    /// Whether a peer whose log ends elsewhere has asked since the last round of gossip.
+    has_differing_peer: AtomicBool,
     /// Wakes the catch-up task.
     catch_up_now: Notify,
     origin: Instant,
@@ -209,6 +211,7 @@ impl Segment {
             offers: Mutex::default(),
             left_behind: Mutex::new(None),
             is_log_suspect: AtomicBool::new(false),
+            has_differing_peer: AtomicBool::new(false),
             catch_up_now: Notify::new(),
             origin,
         });

@@ -3,19 +3,17 @@
 //! Messages are processed as they arrive, and many are in flight. A reply is sent whenever there is something new to
 //! report (the SCL after a sync; a promise to another writer, which ends the stream), and immediately for a message
 //! that leaves nothing waiting for the disk. Each reply also reports the progress of the index. While the index is far
-//! behind, its progress is also reported by itself, because the writer waits for it. Both directions run in the
-//! stream's own task, so that an acknowledgement needs no further hop after the sync.
+//! behind, its progress is also reported by itself, because the writer waits for it.
 
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use futures::{Stream, StreamExt, stream};
 use proto::convert::uuid_to_wire;
-use proto::v1::{AppendReply, AppendRequest, ReplacementOrder};
+use proto::v1::{AppendReply, AppendRequest, Context, ReplacementOrder};
+use quorum::RequestContext;
 use quorum::segment::{AppendAck, AppendHeader};
-use quorum::{Refused, RequestContext};
-use tokio::sync::watch;
-use tonic::{Status, Streaming};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tonic::Status;
 use types::{Epoch, Lsn};
 
 use crate::access::{Grant, Right};
@@ -28,11 +26,13 @@ use crate::segment::{AppendOutcome, ack_of};
 /// for it.
 const INDEX_NEARLY_THERE: u64 = 512 << 10;
 
+/// The reply to send, if any, or the reason why the stream ends.
+type Outcome = Result<Option<AppendReply>, NoAnswer>;
+
 /// The state of one writer's Append stream.
 pub struct AppendStream {
     open: Arc<OpenSegment>,
     grant: Grant,
-    messages: Streaming<AppendRequest>,
     view: watch::Receiver<LogView>,
     indexed: watch::Receiver<Lsn>,
     /// The context of the first message.
@@ -46,103 +46,63 @@ pub struct AppendStream {
     partial: Option<Partial>,
     /// Whether a gap was reported and the writer has not gone back yet.
     in_gap: bool,
-    has_ended: bool,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl AppendStream {
-    /// Returns the stream of replies. Waiting for a reply also processes the messages.
-    pub fn replies(
-        segments: Arc<Segments>,
+    /// Admits the writer that the context of the first message names.
+    ///
+    /// # Errors
+    /// The writer may not write, or the segment is not here or has too many streams.
+    pub async fn begin(
+        segments: &Arc<Segments>,
         grant: Grant,
-        messages: Streaming<AppendRequest>,
-    ) -> impl Stream<Item = Result<AppendReply, Status>> + Send {
-        let begun = stream::once(AppendStream::begin(segments, grant, messages));
-        begun.flat_map(|begun| {
-            let (first, stream) = match begun {
-                Ok((mut stream, message)) => (stream.on_message(message), Some(stream)),
-                Err(error) => {
-                    let reply = |refused| AppendReply {
-                        refused: Some(refused),
-                        ..AppendReply::default()
-                    };
-                    (Some(error.into_refusal().map(reply)), None)
-                }
-            };
-            stream::iter(first).chain(stream::unfold(stream, |mut stream| async move {
-                let reply = stream.as_mut()?.next_reply().await?;
-                Some((reply, stream))
-            }))
-        })
-    }
-
-    /// Receives the first message, which identifies the writer and the segment.
-    async fn begin(
-        segments: Arc<Segments>,
-        grant: Grant,
-        mut messages: Streaming<AppendRequest>,
-    ) -> Result<(AppendStream, AppendRequest), NoAnswer> {
-        let missing = || Status::invalid_argument("the first message has no context");
-        let mut first = messages.message().await?.ok_or_else(missing)?;
-        let context = RequestContext::try_from(first.context.take().ok_or_else(missing)?)?;
+        context: Option<Context>,
+    ) -> Result<AppendStream, NoAnswer> {
+        let context = context.ok_or_else(|| Status::invalid_argument("the first message has no context"))?;
+        let context = RequestContext::try_from(context)?;
         grant.may(Right::Write, context.volume)?;
         let open = segments.find(&context).await?;
         open.segment.check_context(&context)?;
+        let permit = Arc::clone(&open.append_permits).try_acquire_owned();
+        let permit =
+            permit.map_err(|_| Status::resource_exhausted("the segment has too many Append streams"))?;
         tracing::debug!(segment = %context.segment, epoch = %context.epoch, "a writer's stream begins");
-        let stream = AppendStream {
+        Ok(AppendStream {
             view: open.segment.subscribe(),
             indexed: open.derived.indexed_with_room(),
             open,
             grant,
-            messages,
             context,
             told: None,
             told_indexed: Lsn::INVALID,
             stalled: None,
             partial: None,
             in_gap: false,
-            has_ended: false,
-        };
-        Ok((stream, first))
+            _permit: permit,
+        })
     }
 
-    async fn next_reply(&mut self) -> Option<Result<AppendReply, Status>> {
-        while !self.has_ended {
-            let may_take = self.stalled.is_none() && !self.open.segment.is_full();
-            let is_index_behind = self
-                .told
-                .is_some_and(|told| told.scl.bytes_since(self.told_indexed) > INDEX_NEARLY_THERE);
-            tokio::select! {
-                biased;
-                changed = self.view.changed() => {
-                    if changed.is_err() {
-                        return None;
-                    }
-                    if let Some(reply) = self.on_change() {
-                        return Some(Ok(reply));
-                    }
-                }
-                Ok(()) = self.indexed.changed(), if is_index_behind => {
-                    return Some(Ok(self.acknowledge()));
-                }
-                message = self.messages.message(), if may_take => match message {
-                    Ok(Some(message)) => {
-                        if let Some(reply) = self.on_message(message) {
-                            return Some(reply);
-                        }
-                    }
-                    Ok(None) => return None,
-                    Err(status) => {
-                        self.has_ended = true;
-                        return Some(Err(status));
-                    }
-                },
-            }
+    /// Whether the next message may be passed to [`Self::on_message`].
+    pub fn may_take(&self) -> bool {
+        self.stalled.is_none() && !self.open.segment.is_full()
+    }
+
+    /// Waits for a change of the segment, and handles it. Nothing is lost if the wait is canceled.
+    pub async fn next_change(&mut self) -> Outcome {
+        let is_index_behind = self
+            .told
+            .is_some_and(|told| told.scl.bytes_since(self.told_indexed) > INDEX_NEARLY_THERE);
+        tokio::select! {
+            biased;
+            // The sender lives as long as the segment, which this stream holds.
+            _ = self.view.changed() => self.on_change(),
+            Ok(()) = self.indexed.changed(), if is_index_behind => Ok(Some(self.acknowledge())),
         }
-        None
     }
 
     /// Handles a change of the segment's view.
-    fn on_change(&mut self) -> Option<AppendReply> {
+    fn on_change(&mut self) -> Outcome {
         let epoch = self.context.epoch;
         let header = AppendHeader {
             epoch,
@@ -152,25 +112,20 @@ impl AppendStream {
             ends_lease: false,
         };
         if let Some(refused) = self.open.segment.ends_connection(header) {
-            return Some(self.refuse(*refused));
+            return Err(refused.into());
         }
         if let Some(message) = self.stalled.take() {
             return self.accept(epoch, message);
         }
         let ack = ack_of(&self.view.borrow());
-        (self.told != Some(ack)).then(|| self.acknowledge())
+        Ok((self.told != Some(ack)).then(|| self.acknowledge()))
     }
 
-    /// Handles a message. Permission to write is checked for each of them, because tokens expire.
-    fn on_message(&mut self, message: AppendRequest) -> Option<Result<AppendReply, Status>> {
-        let permitted = self.grant.may(Right::Write, self.context.volume);
-        match permitted.and_then(|()| self.complete(message)) {
-            Ok(message) => self.accept(self.context.epoch, message).map(Ok),
-            Err(status) => {
-                self.has_ended = true;
-                Some(Err(status))
-            }
-        }
+    /// Handles a message, and may block on the disk. Permission to write is checked for each message, because tokens expire.
+    pub fn on_message(&mut self, message: AppendRequest) -> Outcome {
+        self.grant.may(Right::Write, self.context.volume)?;
+        let message = self.complete(message)?;
+        self.accept(self.context.epoch, message)
     }
 
     /// Reassembles large records that come in several messages. The last one becomes the message with all of the
@@ -216,7 +171,7 @@ impl AppendStream {
         })
     }
 
-    fn accept(&mut self, epoch: Epoch, message: AppendRequest) -> Option<AppendReply> {
+    fn accept(&mut self, epoch: Epoch, message: AppendRequest) -> Outcome {
         let vdl = Lsn(message.vdl);
         let header = AppendHeader {
             epoch,
@@ -233,30 +188,34 @@ impl AppendStream {
             records: message.records.clone(),
             vdl,
         });
-        self.open.segment.learn_log_end(epoch, Lsn(message.log_end_lsn));
-        match self.open.segment.append(header, batch) {
-            AppendOutcome::Queued => {
-                self.in_gap = false;
-                None
-            }
-            AppendOutcome::Nothing => Some(self.acknowledge()),
-            AppendOutcome::Gap if self.in_gap => None,
-            AppendOutcome::Gap => {
-                self.in_gap = true;
-                if let Err(refused) = self.open.segment.refuse_if_left_behind() {
-                    return Some(self.refuse(*refused));
+        let segment = &self.open.segment;
+        segment.learn_log_end(epoch, Lsn(message.log_end_lsn));
+        Ok(
+            match segment
+                .log()
+                .write_on_this_thread(|| segment.append(header, batch))
+            {
+                AppendOutcome::Queued => {
+                    self.in_gap = false;
+                    None
                 }
-                Some(AppendReply {
-                    gap: true,
-                    ..self.acknowledge()
-                })
-            }
-            AppendOutcome::Busy => {
-                self.stalled = Some(message);
-                None
-            }
-            AppendOutcome::Refused(refused) => Some(self.refuse(*refused)),
-        }
+                AppendOutcome::Nothing => Some(self.acknowledge()),
+                AppendOutcome::Gap if self.in_gap => None,
+                AppendOutcome::Gap => {
+                    self.in_gap = true;
+                    segment.refuse_if_left_behind()?;
+                    Some(AppendReply {
+                        gap: true,
+                        ..self.acknowledge()
+                    })
+                }
+                AppendOutcome::Busy => {
+                    self.stalled = Some(message);
+                    None
+                }
+                AppendOutcome::Refused(refused) => return Err(refused.into()),
+            },
+        )
     }
 
     fn acknowledge(&mut self) -> AppendReply {
@@ -269,6 +228,7 @@ impl AppendStream {
             started: ack.started.is_some().then(|| ack.started.into()),
             gap: false,
             refused: None,
+            failure: None,
             indexed_lsn: self.told_indexed.0,
             order: self
                 .open
@@ -279,15 +239,6 @@ impl AppendStream {
                     member: uuid_to_wire(member.0),
                     address,
                 }),
-        }
-    }
-
-    fn refuse(&mut self, refused: Refused) -> AppendReply {
-        tracing::debug!(reason = ?refused.reason, "a writer's stream ends: {refused}");
-        self.has_ended = true;
-        AppendReply {
-            refused: Some(refused.into()),
-            ..self.acknowledge()
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Each request is checked for its permission before its segment is looked up. Wire types stop here.
 
 mod admin;
+mod append_connection;
 mod append_stream;
 mod clone;
 mod copy_pace;
@@ -20,6 +21,7 @@ mod succession;
 mod wal;
 
 pub use admin::AdminService;
+pub use append_connection::serve_appends;
 pub use pages::PagesService;
 pub use peer::PeerService;
 pub use segment::SegmentService;

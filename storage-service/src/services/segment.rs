@@ -1,19 +1,16 @@
-//! `Segment`: ownership of the volume, appends to the log, and the node's status.
+//! `Segment`: ownership of the volume, and the node's status.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
 use proto::convert::uuid_from_wire;
 use proto::v1::segment_server::Segment as SegmentRpc;
 use proto::{WireError, v1};
 use quorum::RequestContext;
 use quorum::segment::{PromiseRequest, StartRequest};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 use types::{Epoch, Membership, SegmentId, VolumeId};
 
-use super::append_stream::AppendStream;
 use super::status::node_status;
 use crate::access::{Grant, Right};
 use crate::node::{NoAnswer, Segments};
@@ -56,8 +53,6 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 #[tonic::async_trait]
 impl SegmentRpc for SegmentService {
-    type AppendStream = Pin<Box<dyn Stream<Item = Result<v1::AppendReply, Status>> + Send>>;
-
     async fn promise(
         &self,
         request: Request<v1::PromiseRequest>,
@@ -112,15 +107,6 @@ impl SegmentRpc for SegmentService {
             }
         };
         Ok(Response::new(reply))
-    }
-
-    async fn append(
-        &self,
-        request: Request<Streaming<v1::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
-        let grant = Grant::of(&request)?;
-        let replies = AppendStream::replies(Arc::clone(&self.segments), grant, request.into_inner());
-        Ok(Response::new(Box::pin(replies)))
     }
 
     async fn change_membership(

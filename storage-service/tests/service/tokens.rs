@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use client::{CallError, ClientConfig, ConfigError, Timeouts, Transport, probe};
 use proto::convert::uuid_to_wire;
+use proto::frames::{FrameReader, MAX_FRAME_BYTES, write_frame};
 use proto::v1;
 use proto::v1::admin_client::AdminClient;
 use proto::v1::pages_client::PagesClient;
@@ -89,6 +90,7 @@ impl Site {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.node.address())).expect("an address");
         Calls {
             channel: tls::channel(endpoint, Some(&self.tls(certificate))),
+            tls: self.tls(certificate),
             authorization: authorization.map(|text| text.parse().expect("a header")),
         }
     }
@@ -179,6 +181,31 @@ impl Site {
         }
     }
 
+    /// Begins an Append stream. Returns the code with which it fails.
+    async fn append(&self, calls: &Calls, volume: VolumeId) -> Option<Code> {
+        let token = calls
+            .authorization
+            .as_ref()
+            .and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+        let greeting = v1::AppendRequest {
+            context: Some(self.context(volume).into()),
+            token: token.map(str::to_owned),
+            ..v1::AppendRequest::default()
+        };
+        let mut connection = tls::connect(&self.node.address().to_string(), Some(&calls.tls))
+            .await
+            .expect("connect");
+        write_frame(&mut connection, &greeting).await.expect("send");
+        let reply = FrameReader::new(connection)
+            .read::<v1::AppendReply>(MAX_FRAME_BYTES)
+            .await;
+        reply
+            .expect("receive")
+            .expect("a reply")
+            .failure
+            .map(|failure| failure.code.into())
+    }
+
     /// Sends each request that changes something. Returns their results.
     async fn writes(&self, calls: &Calls, volume: VolumeId) -> Vec<(&'static str, Option<Code>)> {
         let start = StartRequest {
@@ -191,11 +218,6 @@ impl Site {
             .expect("a history"),
             base: base(),
         };
-        let append = v1::AppendRequest {
-            context: Some(self.context(volume).into()),
-            ..v1::AppendRequest::default()
-        };
-        let messages = || tokio_stream::iter([append.clone()]);
         let addresses = v1::ChangeMembershipRequest {
             context: Some(self.context(volume).into()),
             membership: Some(Membership::first(vec![self.member()]).into()),
@@ -228,7 +250,7 @@ impl Site {
                 "start",
                 code(calls.segment().start(v1::StartRequest::from(start)).await),
             ),
-            ("append", first(calls.segment().append(messages()).await).await),
+            ("append", self.append(calls, volume).await),
             (
                 "addresses",
                 code(calls.segment().change_membership(addresses).await),
@@ -347,6 +369,7 @@ fn epoch() -> Epoch {
 /// Requests over one connection.
 struct Calls {
     channel: Channel,
+    tls: Tls,
     authorization: Option<MetadataValue<Ascii>>,
 }
 

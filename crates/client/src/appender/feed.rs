@@ -1,43 +1,43 @@
-//! The body of an Append request. The connection polls it for the next message.
+//! The messages of an Append stream. Its session polls it for the next message.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::Stream;
 use proto::v1;
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::Sleep;
 use types::Lsn;
 
 use super::lane::LaneState;
 use super::window::Next;
 use super::{Link, Shared, WalBatch, WalSourceError};
 
-/// How often an idle feed checks whether to send a heartbeat.
-const TICK: Duration = Duration::from_millis(100);
-
 pub(super) struct Feed {
     shared: Arc<Shared>,
     link: Arc<Link>,
     session: u64,
-    tick: Interval,
+    /// Elapses no later than the next message is due. It is never postponed before it has elapsed, which would cost more.
+    timer: Pin<Box<Sleep>>,
+    token: Option<String>,
     has_greeted: bool,
     /// The unsent remainder of records that are larger than a message.
     rest: Bytes,
 }
 
 impl Feed {
-    pub fn new(shared: Arc<Shared>, link: Arc<Link>, session: u64) -> Feed {
-        let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    /// Begins a new stream on the link's lane.
+    pub fn open(shared: Arc<Shared>, link: Arc<Link>, token: Option<String>) -> Feed {
+        let session = link.lane.lock().open();
         Feed {
+            timer: Box::pin(tokio::time::sleep(shared.limits.heartbeat)),
             shared,
             link,
             session,
-            tick,
+            token,
             has_greeted: false,
             rest: Bytes::new(),
         }
@@ -47,6 +47,7 @@ impl Feed {
     fn greeting(&self) -> v1::AppendRequest {
         v1::AppendRequest {
             context: Some(self.link.context.into()),
+            token: self.token.clone(),
             ..self.message_without_records(Lsn::INVALID)
         }
     }
@@ -54,6 +55,7 @@ impl Feed {
     fn message_without_records(&self, at: Lsn) -> v1::AppendRequest {
         v1::AppendRequest {
             context: None,
+            token: None,
             previous_end_lsn: at.0,
             end_lsn: at.0,
             records: Bytes::new(),
@@ -114,7 +116,6 @@ impl Stream for Feed {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<v1::AppendRequest>> {
         let feed = &mut *self;
-        while feed.tick.poll_tick(cx).is_ready() {}
         let shared = feed.shared.clone();
         let now = Instant::now();
         let link = feed.link.clone();
@@ -133,7 +134,7 @@ impl Stream for Feed {
             return Poll::Ready(Some(message));
         }
         let waiting_bytes = shared.window.lock().end().bytes_since(lane.sent);
-        if lane.may_send(waiting_bytes, &shared.limits) {
+        if lane.may_send(waiting_bytes, &shared.limits, now) {
             match feed.next_batch(lane.sent) {
                 Ok(None) => lane.on_source(),
                 Ok(Some(batch)) => {
@@ -155,6 +156,13 @@ impl Stream for Feed {
             return Poll::Ready(Some(message));
         }
         lane.waker = Some(cx.waker().clone());
+        let due = lane.next_look(&shared.limits, now).into();
+        if feed.timer.is_elapsed() || due < feed.timer.deadline() {
+            feed.timer.as_mut().reset(due);
+        }
+        if feed.timer.as_mut().poll(cx).is_ready() {
+            lane.wake();
+        }
         Poll::Pending
     }
 }

@@ -88,6 +88,8 @@ pub(super) struct Lane {
     pub last_heard_at: Option<Instant>,
     /// Set to send a message without records immediately.
     pub is_heartbeat_due: bool,
+    /// Until when small messages wait, because the segment's last acknowledgement was not needed for the quorum.
+    pub deferred_until: Option<Instant>,
     pub waker: Option<Waker>,
     in_flight: VecDeque<Flight>,
     in_flight_bytes: usize,
@@ -117,6 +119,7 @@ impl Lane {
             last_sent_at: None,
             last_heard_at: None,
             is_heartbeat_due: false,
+            deferred_until: None,
             waker: None,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -173,21 +176,33 @@ impl Lane {
         let transfer = Duration::from_secs((self.in_flight_bytes / SLOWEST_BYTES_PER_SECOND) as u64);
         let lacks_for = self.lacks_since.map(|since| now.saturating_duration_since(since));
         match lacks_for.filter(|lacks_for| *lacks_for >= STALLED_AFTER + transfer) {
-            Some(lacks_for) if self.state == LaneState::Streaming => (
-                LaneState::Stalled,
-                format!("has made nothing durable for {} s", lacks_for.as_secs()),
-            ),
+            // A hanging sync ends the stream that waits for it. The next stream is answered, and remains unproven.
+            Some(lacks_for)
+                if self.is_greeted && matches!(self.state, LaneState::Streaming | LaneState::Connecting) =>
+            {
+                (
+                    LaneState::Stalled,
+                    format!("has made nothing durable for {} s", lacks_for.as_secs()),
+                )
+            }
             _ => (self.state, self.message.clone()),
         }
     }
 
     /// Whether another batch may be sent while `waiting_bytes` of log are waiting.
-    pub fn may_send(&self, waiting_bytes: u64, limits: &AppendLimits) -> bool {
+    pub fn may_send(&self, waiting_bytes: u64, limits: &AppendLimits, now: Instant) -> bool {
         let most = match waiting_bytes >= limits.pipelined_bytes as u64 {
             true => limits.messages_in_flight,
+            false if self.deferred_until > Some(now) => 0,
             false => 1,
         };
         self.is_greeted && self.in_flight.len() < most && self.in_flight_bytes < limits.bytes_in_flight
+    }
+
+    /// Returns the time of the last reply, or of the oldest unacknowledged message if that is later.
+    pub fn silent_since(&self) -> Option<Instant> {
+        self.last_heard_at
+            .max(self.in_flight.front().map(|flight| flight.sent_at))
     }
 
     /// Bytes of messages that are not acknowledged.
@@ -252,7 +267,23 @@ impl Lane {
             self.in_flight_bytes -= flight.bytes;
             self.in_flight.pop_front();
         }
-        self.wake();
+    }
+
+    /// Returns when to check again whether a message is due, unless records or a reply arrive before.
+    pub fn next_look(&self, limits: &AppendLimits, now: Instant) -> Instant {
+        let is_settled = self.told_vdl >= self.appended.max(self.scl) && self.state == LaneState::Streaming;
+        let pause = if is_settled {
+            limits.heartbeat
+        } else {
+            limits.vdl_news
+        };
+        let moments = [self.deferred_until, self.last_sent_at.map(|at| at + pause)];
+        moments
+            .into_iter()
+            .flatten()
+            .filter(|at| *at > now)
+            .min()
+            .unwrap_or(now + pause)
     }
 
     /// Whether to send the segment a message although there are no records for it.
@@ -286,9 +317,9 @@ mod tests {
         let now = Instant::now();
         let mut lane = Lane::new();
         lane.open();
-        assert!(!lane.may_send(1, &LIMITS));
+        assert!(!lane.may_send(1, &LIMITS, now));
         lane.on_scl(Lsn(100), now);
-        assert!(lane.may_send(1, &LIMITS));
+        assert!(lane.may_send(1, &LIMITS, now));
         assert_eq!(lane.sent, Lsn(100));
     }
 
@@ -300,16 +331,29 @@ mod tests {
         lane.on_scl(Lsn(100), now);
         lane.on_sent(Lsn(200), 100, now);
         assert!(
-            !lane.may_send(1, &LIMITS),
+            !lane.may_send(1, &LIMITS, now),
             "little to send waits and becomes more"
         );
-        assert!(lane.may_send(MUCH, &LIMITS));
+        assert!(lane.may_send(MUCH, &LIMITS, now));
         lane.on_sent(Lsn(300), 100, now);
-        assert!(!lane.may_send(MUCH, &LIMITS));
+        assert!(!lane.may_send(MUCH, &LIMITS, now));
         lane.on_scl(Lsn(250), now + Duration::from_millis(2));
-        assert!(lane.may_send(MUCH, &LIMITS));
+        assert!(lane.may_send(MUCH, &LIMITS, now));
         assert_eq!(lane.latency_us.len(), 1);
         assert!(lane.latency_us.max() >= 2000);
+    }
+
+    #[test]
+    fn a_deferred_segment_gets_small_messages_later_and_large_ones_immediately() {
+        let now = Instant::now();
+        let mut lane = Lane::new();
+        lane.open();
+        lane.on_scl(Lsn(100), now);
+        lane.deferred_until = Some(now + LIMITS.deferral);
+        assert!(!lane.may_send(1, &LIMITS, now));
+        assert!(lane.may_send(MUCH, &LIMITS, now));
+        assert_eq!(lane.next_look(&LIMITS, now), now + LIMITS.deferral);
+        assert!(lane.may_send(1, &LIMITS, now + LIMITS.deferral));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! [`Appender::append`] never waits and never fails. It puts a batch into the window and wakes the feeds. The
-//! connections themselves poll the feeds, so on a current-thread runtime the bytes reach the sockets before the runtime
+//! sessions poll the feeds and write to the sockets, so on a current-thread runtime the bytes are sent before the runtime
 //! sleeps again. What a stream cannot take yet waits and is then sent as one message. A stream that falls behind the
 //! window reads from the [`WalSource`]. A segment that falls behind even that is brought up to date by its peers.
 //!
@@ -47,8 +47,11 @@ pub struct AppendLimits {
     /// waiting.
     pub messages_in_flight: usize,
     /// With less than this to send, a message waits until the previous one is acknowledged, and grows in the meantime.
-    /// Every message costs a sync and a dozen context switches, whatever its size.
+    /// Every message costs a sync and two context switches, whatever its size.
     pub pipelined_bytes: usize,
+    /// How long such a small message waits for a segment whose last acknowledgement came after the quorum's. The segments that
+    /// formed that quorum never wait, so a commit is delayed only if one of them slows down, and by no more than this.
+    pub deferral: Duration,
     /// Sending to a segment pauses at this many unacknowledged bytes of records.
     pub bytes_in_flight: usize,
     /// Bytes of records in one message. A larger record takes several messages.
@@ -65,6 +68,7 @@ impl AppendLimits {
     pub const DEFAULT: AppendLimits = AppendLimits {
         messages_in_flight: 8,
         pipelined_bytes: 64 << 10,
+        deferral: Duration::from_millis(3),
         bytes_in_flight: 4 << 20,
         message_bytes: 1 << 20,
         window_bytes: 4 << 20,
@@ -274,6 +278,7 @@ impl Appender {
         for link in &self.shared.members.borrow().links {
             let mut lane = link.lane.lock();
             lane.is_heartbeat_due = true;
+            lane.deferred_until = None;
             lane.wake();
         }
         let answered = async {
@@ -323,7 +328,13 @@ impl Shared {
 
     /// Processes a segment's report: advances its lane, and the VDL if this report was the missing one.
     fn on_report(&self, link: &Link, report: SegmentReport, now: Instant) {
-        link.lane.lock().on_scl(report.scl, now);
+        let mut lane = link.lane.lock();
+        if report.scl > lane.scl {
+            let is_late = lane.is_greeted && report.scl <= self.vdl();
+            lane.deferred_until = is_late.then(|| now + self.limits.deferral);
+        }
+        lane.on_scl(report.scl, now);
+        drop(lane);
         let moved = self.watermarks.lock().report(link.segment(), report);
         self.publish_vdl(moved);
     }

@@ -1,13 +1,19 @@
 //! The task for one segment: opens its stream, reads the replies, and reopens the stream after it ends. Brings a
 //! segment that was away into the epoch.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
 use proto::convert::{optional_epoch, uuid_from_wire};
+use proto::frames::{FrameReader, MAX_FRAME_BYTES, write_frame};
 use proto::{WireError, v1};
 use quorum::watermark::SegmentReport;
 use quorum::{Refusal, Refused};
+use tls::Connection;
+use token::TokenFile;
+use tokio::io::{AsyncWriteExt, ReadHalf};
 use types::{Epoch, Lsn, Owner, SegmentId};
 
 use super::feed::Feed;
@@ -22,6 +28,9 @@ const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a refusal that time alone does not resolve.
 const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+/// How long a node may be silent with a small message in flight. It does not answer a stream while it syncs such a message,
+/// but it answers a new one. That distinguishes a disk that hangs from a node that is gone.
+const SYNC_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) struct Session {
     shared: Arc<Shared>,
@@ -96,50 +105,89 @@ impl Session {
 
     /// Runs one stream from its first message to its end.
     async fn stream(&self) -> End {
-        let session = self.link.lane.lock().open();
-        let feed = Feed::new(self.shared.clone(), self.link.clone(), session);
-        let mut client = self.link.node().segment();
-        let patience = self.shared.transport.timeouts.connect + self.shared.transport.timeouts.request;
-        let mut replies = match crate::error::within(patience, client.append(feed)).await {
-            Ok(replies) => replies,
+        let (connection, token) = match self.connect().await {
+            Ok(connected) => connected,
             Err(error) => return End::failed(&error, false),
         };
+        let (source, mut sink) = tokio::io::split(connection);
+        let mut feed = Feed::open(self.shared.clone(), self.link.clone(), token);
+        let sending = async {
+            while let Some(message) = feed.next().await
+                && write_frame(&mut sink, &message).await.is_ok()
+            {}
+            // The replies show why the stream has ended.
+            let _ = sink.shutdown().await;
+            std::future::pending().await
+        };
+        // In this order, the feed sees the effect of each reply without being woken.
+        tokio::select! {
+            biased;
+            end = self.receive(FrameReader::new(source)) => end,
+            end = sending => end,
+            end = self.silence() => end,
+        }
+    }
+
+    /// Returns a new connection, and the token to send on it.
+    async fn connect(&self) -> Result<(Connection, Option<String>), CallError> {
+        let transport = &self.shared.transport;
+        let token = transport.token.as_ref().map(TokenFile::token).transpose();
+        let token = token.map_err(|error| CallError::NotAllowed(error.to_string()))?;
+        let address = self.link.node().address;
+        let connecting = tls::connect(&address, transport.tls.as_ref());
+        let connection = tokio::time::timeout(transport.timeouts.connect, connecting)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+            .map_err(|error| CallError::Unreachable(error.to_string()))?;
+        Ok((connection, token.map(|token| token.to_string())))
+    }
+
+    async fn receive(&self, mut replies: FrameReader<ReadHalf<Connection>>) -> End {
         let mut had_worked = false;
-        loop {
-            let reply = match self.next_reply(&mut replies).await {
-                Ok(reply) => reply,
-                Err(error) => return End::failed(&error, had_worked),
+        let error = loop {
+            let reply: v1::AppendReply = match replies.read(MAX_FRAME_BYTES).await {
+                Ok(Some(reply)) => reply,
+                Err(error) if error.kind() != ErrorKind::UnexpectedEof => {
+                    break CallError::Broken(error.to_string());
+                }
+                Ok(None) | Err(_) => break CallError::Broken("the node ended the stream".into()),
             };
+            if let Some(failure) = reply.failure {
+                break tonic::Status::new(failure.code.into(), failure.message).into();
+            }
             match self.apply_reply(reply) {
                 Ok(()) => had_worked = true,
                 Err(end) => return end,
             }
-        }
+        };
+        End::failed(&error, had_worked)
     }
 
-    /// Waits for the next reply. The connection's own keepalive detects a dead peer, and this timeout a node that
-    /// hangs.
-    async fn next_reply(
-        &self,
-        replies: &mut tonic::Streaming<v1::AppendReply>,
-    ) -> Result<v1::AppendReply, CallError> {
-        let since = tokio::time::Instant::now();
+    /// Returns when the node has not replied for too long, because it is dead or hangs.
+    async fn silence(&self) -> End {
+        let opened_at = Instant::now();
         loop {
+            let heard_at = self.link.lane.lock().silent_since().filter(|at| *at > opened_at);
             let patience = self.patience();
-            match tokio::time::timeout_at(since + patience, replies.message()).await {
-                Ok(Ok(Some(reply))) => return Ok(reply),
-                Ok(Ok(None)) => return Err(CallError::Broken("the node ended the stream".into())),
-                Ok(Err(status)) => return Err(status.into()),
-                // More has been sent since the wait began.
-                Err(_) if self.patience() > patience => {}
-                Err(_) => return Err(CallError::TimedOut(patience)),
-            }
+            let silent_for = heard_at.unwrap_or(opened_at).elapsed();
+            let Some(left) = patience.checked_sub(silent_for) else {
+                return End::failed(&CallError::TimedOut(patience), heard_at.is_some());
+            };
+            tokio::time::sleep(
+                SYNC_PATIENCE
+                    .checked_sub(silent_for)
+                    .unwrap_or(left.min(SYNC_PATIENCE)),
+            )
+            .await;
         }
     }
 
     /// How long the node may be silent, given what is in flight.
     fn patience(&self) -> Duration {
         let on_their_way = self.link.lane.lock().in_flight_bytes();
+        if (1..self.shared.limits.pipelined_bytes).contains(&on_their_way) {
+            return SYNC_PATIENCE;
+        }
         self.shared.transport.timeouts.connect
             + self.shared.transport.timeouts.request
             + Duration::from_secs((on_their_way / SLOWEST_BYTES_PER_SECOND) as u64)
