@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use serde_json::json;
 use types::PgMajor;
 
 /// One line of the result. `peer` is the value that `name` is compared with. A ratio above 1 is in our favor where more
@@ -17,13 +18,24 @@ pub struct Figure<'a> {
     pub ours: f64,
     pub peer: Option<f64>,
     pub ratio: Option<f64>,
+    /// The lowest and the highest ratio of any round.
+    pub spread: Option<[f64; 2]>,
     pub unit: &'a str,
     pub postgres: Option<PgMajor>,
+}
+
+/// The title of a plot, and the names of its axes.
+#[derive(Serialize, Clone, Copy)]
+pub struct Plot<'a> {
+    pub title: &'a str,
+    pub x: &'a str,
+    pub y: &'a str,
 }
 
 /// The destination of the figures: standard output, and a file if one was named.
 pub struct Figures {
     file: Option<File>,
+    lines: Vec<String>,
     /// The version that is being measured.
     pub postgres: Option<PgMajor>,
     /// The ratio of each figure on the first version that was measured.
@@ -41,6 +53,14 @@ impl Figures {
         };
         Ok(Figures {
             file: path.map(open).transpose()?,
+            // A page also shows what earlier runs have put into the file.
+            lines: path
+                .map(std::fs::read_to_string)
+                .transpose()?
+                .unwrap_or_default()
+                .lines()
+                .map(str::to_owned)
+                .collect(),
             postgres: None,
             first_ratios: BTreeMap::new(),
         })
@@ -49,34 +69,75 @@ impl Figures {
     /// Reports a figure with a peer. The ratio is ours divided by the peer's. If another version has reported this
     /// figure before, a further line compares the two ratios.
     pub fn compare(&mut self, name: &str, ours: f64, peer: f64, unit: &str) -> Result<()> {
-        self.write_with_peer(name, ours, peer, unit)?;
-        let Some(major) = self.postgres.filter(|_| peer != 0.0) else {
+        self.compare_rounds(name, &[ours], &[peer], unit)
+    }
+
+    /// Like [`Figures::compare`], for values of several rounds. Reports the median of the rounds' ratios.
+    pub fn compare_rounds(&mut self, name: &str, ours: &[f64], peer: &[f64], unit: &str) -> Result<()> {
+        let (Some(ratio), Some(major)) = (self.write_with_peer(name, ours, peer, unit)?, self.postgres)
+        else {
             return Ok(());
         };
-        let (first, ratio) = *self
-            .first_ratios
-            .entry(name.to_owned())
-            .or_insert((major, ours / peer));
+        let (first, first_ratio) = *self.first_ratios.entry(name.to_owned()).or_insert((major, ratio));
         if first != major {
             self.write_with_peer(
                 &format!("{name}_relative_to_{first}"),
-                ours / peer,
-                ratio,
+                &[ratio],
+                &[first_ratio],
                 "ratio",
             )?;
         }
         Ok(())
     }
 
-    fn write_with_peer(&mut self, name: &str, ours: f64, peer: f64, unit: &str) -> Result<()> {
+    /// Returns the ratio.
+    fn write_with_peer(&mut self, name: &str, ours: &[f64], peer: &[f64], unit: &str) -> Result<Option<f64>> {
+        let mut ratios: Vec<f64> = ours
+            .iter()
+            .zip(peer)
+            .map(|(ours, peer)| ours / peer)
+            .filter(|ratio| ratio.is_finite())
+            .collect();
+        let ratio = (!ratios.is_empty()).then(|| median(ratios.clone()));
         self.write(&Figure {
             name,
-            ours: rounded(ours),
-            peer: Some(rounded(peer)),
-            ratio: (peer != 0.0).then(|| rounded(ours / peer)),
+            ours: rounded(median(ours.to_vec())),
+            peer: Some(rounded(median(peer.to_vec()))),
+            ratio: ratio.map(rounded),
+            spread: (ratios.len() > 1)
+                .then(|| [0, 100].map(|percent| rounded(quantile(&mut ratios, percent)))),
             unit,
             postgres: self.postgres,
-        })
+        })?;
+        Ok(ratio)
+    }
+
+    /// Reports a fact about the machine or the configuration.
+    pub fn fact(&mut self, fact: &str, text: &str) -> Result<()> {
+        self.write(&json!({ "fact": fact, "text": text }))
+    }
+
+    /// Reports one curve of a plot, unless it has no points.
+    pub fn curve(&mut self, plot: Plot<'_>, curve: &str, points: &[(f64, f64)]) -> Result<()> {
+        if points.is_empty() {
+            return Ok(());
+        }
+        let points: Vec<_> = points.iter().map(|&(x, y)| (x, rounded(y))).collect();
+        self.write(&json!({ "plot": plot, "curve": curve, "points": points, "postgres": self.postgres }))
+    }
+
+    /// Reports percentiles of the values as a curve.
+    pub fn distribution(&mut self, plot: Plot<'_>, curve: &str, values: &mut [f64]) -> Result<()> {
+        let points =
+            [1, 10, 25, 50, 75, 90, 95, 99].map(|percent| (percent as f64, quantile(values, percent)));
+        self.curve(plot, curve, &points)
+    }
+
+    /// Writes everything that was reported as a self-contained page with plots.
+    pub fn write_page(&self, path: &Path) -> Result<()> {
+        let lines = self.lines.join(",\n").replace('<', "\\u003c");
+        let page = include_str!("page.html").replace("/* LINES */", &lines);
+        std::fs::write(path, page).with_context(|| format!("write {}", path.display()))
     }
 
     /// Reports a figure without a peer.
@@ -86,17 +147,19 @@ impl Figures {
             ours: rounded(ours),
             peer: None,
             ratio: None,
+            spread: None,
             unit,
             postgres: self.postgres,
         })
     }
 
-    fn write(&mut self, figure: &Figure<'_>) -> Result<()> {
+    fn write(&mut self, figure: &impl Serialize) -> Result<()> {
         let line = serde_json::to_string(figure)?;
         println!("{line}");
         if let Some(file) = &mut self.file {
             writeln!(file, "{line}")?;
         }
+        self.lines.push(line);
         Ok(())
     }
 }

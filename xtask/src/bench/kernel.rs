@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use deployment::capture;
@@ -68,4 +69,35 @@ pub fn cpu_seconds(pid: u32) -> Result<f64> {
         .filter_map(|field| field.parse::<f64>().ok())
         .sum();
     Ok(ticks / TICKS_PER_SECOND)
+}
+
+/// Waits, for some seconds at most, until the processors are mostly idle, so that one run's background work does not slow the
+/// next one.
+pub fn wait_until_quiet() -> Result<()> {
+    const LOOK: Duration = Duration::from_millis(150);
+    const LOOKS: u32 = 40;
+    const IDLE_SHARE: f64 = 0.75;
+    // The first line has the ticks of all processors by their use, of which the fourth is idleness (proc(5)).
+    let ticks = || {
+        let text = fs::read_to_string("/proc/stat")?;
+        let uses: Vec<f64> = text
+            .split_whitespace()
+            .skip(1)
+            .take(7)
+            .flat_map(str::parse)
+            .collect();
+        anyhow::Ok((
+            *uses.get(3).context("/proc/stat has no idle time")?,
+            uses.iter().sum::<f64>(),
+        ))
+    };
+    for _ in 0..LOOKS {
+        let before = ticks()?;
+        std::thread::sleep(LOOK);
+        let after = ticks()?;
+        if after.0 - before.0 >= IDLE_SHARE * (after.1 - before.1) {
+            break;
+        }
+    }
+    Ok(())
 }

@@ -9,6 +9,9 @@ mod cache_size;
 mod cached;
 mod clone;
 mod commit;
+mod comparison;
+mod delay;
+mod facts;
 mod failover;
 mod figure;
 mod heal;
@@ -17,7 +20,9 @@ mod import;
 mod ingest;
 mod kernel;
 mod lag;
+mod peers;
 mod pointread;
+mod processor_time;
 mod psql;
 mod recording;
 mod redo_records;
@@ -31,11 +36,13 @@ mod scan;
 mod setup;
 mod standby;
 mod start;
+mod steady;
 mod wire;
+mod workloads;
 
 use std::path::PathBuf;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::Args;
 use deployment::Binaries;
 use types::PgMajor;
@@ -46,10 +53,18 @@ use crate::{report, setup as machine};
 
 #[derive(Args)]
 pub struct BenchOptions {
-    /// Run only these benchmarks [default: all]: commit, beside-a-load, wire, hint-bits, redo-stream, redo-records, ingest,
-    /// rewrite, idle-volumes, scan, pointread, cached, cache-size, attach, restart, import, clone, heal, lag,
-    /// replica-redo, replica-cost, attach-replica, failover, archive, restore.
+    /// Run these benchmarks [default: the comparison with peers, from commit to steady]. See docs/performance.md.
+    #[arg(value_parser = BENCHMARKS.map(|(name, _)| name))]
     names: Vec<String>,
+    /// Make the runs shorter, and by default run only commit, commit-tmpfs and where.
+    #[arg(long)]
+    quick: bool,
+    /// Also compare with the earlier build whose quorumd, quorumctl and libpg_quorum.so are in this directory.
+    #[arg(long, value_name = "DIR")]
+    baseline: Option<PathBuf>,
+    /// Write a page with all figures and plots to this file.
+    #[arg(long)]
+    html: Option<PathBuf>,
     /// Use these major versions of PostgreSQL, such as 15,17,18, and compare each one's ratios with those of the first.
     #[arg(long, value_name = "VERSIONS", value_delimiter = ',', default_values_t = [Binaries::locate().major])]
     postgres: Vec<PgMajor>,
@@ -57,7 +72,7 @@ pub struct BenchOptions {
     #[arg(long)]
     json: Option<PathBuf>,
     /// Run pgbench for this many seconds at a time.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, default_value_if("quick", "true", "2"))]
     seconds: u32,
     /// Repeat each kind of run this many times, alternating, and report the median.
     #[arg(long, default_value_t = 3)]
@@ -96,7 +111,16 @@ pub struct BenchOptions {
     /// Create this many volumes in the benchmark idle-volumes.
     #[arg(long, default_value_t = 100)]
     volumes: u32,
-    /// Use the 16 ports from this one on.
+    /// Load this much in the benchmarks copy and restart-after-copy, in MB.
+    #[arg(long, default_value_t = 1000)]
+    copy_mb: u32,
+    /// Run the benchmark steady for this many minutes.
+    #[arg(long, default_value_t = 3)]
+    steady_minutes: u32,
+    /// Keep the clusters in this directory in the benchmarks commit-tmpfs and where.
+    #[arg(long, value_name = "DIR", default_value = "/dev/shm")]
+    tmpfs: PathBuf,
+    /// Use the 51 ports from this one on.
     #[arg(long, default_value_t = 16432)]
     port_base: u16,
     /// Keep the clusters in this directory during the run [default: target/bench].
@@ -106,8 +130,21 @@ pub struct BenchOptions {
 
 type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 25] = [
+/// How many of the first benchmarks run if none is named: with `--quick`, and without.
+const QUICK: usize = 3;
+const USUAL: usize = 9;
+
+const BENCHMARKS: [(&str, Benchmark); 34] = [
     ("commit", commit::run),
+    ("commit-tmpfs", commit::on_tmpfs),
+    ("where", processor_time::of_a_transaction),
+    ("commit-delay", commit::with_delay),
+    ("workloads", workloads::run),
+    ("ddl", workloads::ddl),
+    ("copy", workloads::copy),
+    ("idle", processor_time::when_idle),
+    ("steady", steady::run),
+    ("restart-after-copy", workloads::restart_after_copy),
     ("beside-a-load", beside_a_load::run),
     ("wire", wire::run),
     ("hint-bits", wire::hint_bits),
@@ -137,27 +174,17 @@ const BENCHMARKS: [(&str, Benchmark); 25] = [
 /// Runs the benchmarks.
 ///
 /// # Errors
-/// An unknown name, or any failure during the run.
+/// Any failure during the run.
 pub fn bench(options: &BenchOptions) -> Result<()> {
-    let known = || {
-        BENCHMARKS
-            .iter()
-            .map(|(name, _)| *name)
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-    if let Some(unknown) = options
-        .names
-        .iter()
-        .find(|name| !BENCHMARKS.iter().any(|(known, _)| known == name))
-    {
-        bail!("unknown benchmark {unknown}: expected one of {}", known());
-    }
     let prepare = |major: &PgMajor| Bench::prepare(options, &machine::prepare_postgres(*major)?);
     let benches = options.postgres.iter().map(prepare).collect::<Result<Vec<_>>>()?;
     let mut figures = Figures::to(options.json.as_deref())?;
-    for (name, run) in BENCHMARKS {
-        if options.names.is_empty() || options.names.iter().any(|chosen| chosen == name) {
+    for bench in &benches {
+        facts::report(bench, &mut figures)?;
+    }
+    let unnamed = if options.quick { QUICK } else { USUAL };
+    for (index, (name, run)) in BENCHMARKS.into_iter().enumerate() {
+        if options.names.is_empty() && index < unnamed || options.names.iter().any(|chosen| chosen == name) {
             for bench in &benches {
                 report::step(&format!(
                     "Benchmark {name} on PostgreSQL {}",
@@ -168,5 +195,8 @@ pub fn bench(options: &BenchOptions) -> Result<()> {
             }
         }
     }
-    Ok(())
+    options
+        .html
+        .as_ref()
+        .map_or(Ok(()), |path| figures.write_page(path))
 }

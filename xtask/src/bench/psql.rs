@@ -112,7 +112,8 @@ pub fn pgbench_command(server: &Server, clients: u32, seconds: u32) -> Command {
     command
 }
 
-fn script(server: &Server, builtin: &str, clients: u32, seconds: u32) -> Result<Run> {
+/// Runs one of pgbench's built-in scripts, with prepared statements.
+pub fn script(server: &Server, builtin: &str, clients: u32, seconds: u32) -> Result<Run> {
     let mut command = pgbench_command(server, clients, seconds);
     command.args(["--builtin", builtin, &server.uri()]);
     let text = capture(&mut command)?;

@@ -1,9 +1,8 @@
-//! The clusters that are measured: ours, one whose commits wait for six log receivers, and a plain one.
+//! The clusters that are measured: ours and a plain one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Child;
 
 use anyhow::{Context, Result, bail};
 use deployment::{
@@ -12,13 +11,9 @@ use deployment::{
 };
 
 use super::BenchOptions;
-use super::psql::{fill, number};
+use super::psql::fill;
 use crate::report;
 use crate::setup::build_with_tests;
-
-const RECEIVERS: u32 = 6;
-/// Number of receivers that a commit waits for.
-const RECEIVER_QUORUM: u32 = 4;
 
 /// The state shared by all benchmarks.
 pub struct Bench<'a> {
@@ -32,7 +27,8 @@ pub struct Bench<'a> {
 pub struct Rig {
     pub server: Server,
     pub nodes: Vec<NodeProcess>,
-    layout: DeploymentLayout,
+    pub standbys: Vec<Server>,
+    pub layout: DeploymentLayout,
     pub processes: Vec<Child>,
 }
 
@@ -60,12 +56,13 @@ impl<'a> Bench<'a> {
         })
     }
 
-    fn rig(&self, name: &str, port: u16) -> Result<Rig> {
-        let root = self.root.join(name);
+    /// Makes a new cluster in `root`, in place of what is there.
+    pub fn rig(&self, root: &Path, port: u16) -> Result<Rig> {
         if root.exists() {
-            fs::remove_dir_all(&root).with_context(|| format!("remove {}", root.display()))?;
+            fs::remove_dir_all(root).with_context(|| format!("remove {}", root.display()))?;
         }
-        let layout = DeploymentLayout::new(&root);
+        let layout = DeploymentLayout::new(root);
+        self.account.create_dir(root)?;
         self.account.create_dir(&layout.computes())?;
         self.account.create_dir(&layout.sockets())?;
         let server = Server {
@@ -80,69 +77,22 @@ impl<'a> Bench<'a> {
         Ok(Rig {
             server,
             nodes: Vec::new(),
+            standbys: Vec::new(),
             layout,
             processes: Vec::new(),
         })
     }
 
     /// Returns the settings that all servers share, so that they differ only in how commits become durable.
-    fn common_settings(rig: &Rig) -> Settings {
-        Settings::local(rig.server.port, &rig.layout.sockets())
-            .with("shared_buffers", "256MB")
-            .with("max_wal_size", "4GB")
-            .with("wal_level", "replica")
+    pub fn common_settings(rig: &Rig) -> Settings {
+        Settings::local(rig.server.port, &rig.layout.sockets()).and(&tuning())
     }
 
     /// Starts stock PostgreSQL with fsync.
     pub fn plain(&self) -> Result<Rig> {
-        let rig = self.rig("plain", self.options.port_base)?;
+        let rig = self.rig(&self.root.join("plain"), self.options.port_base)?;
         rig.server.configure(&Self::common_settings(&rig))?;
         rig.server.start()?;
-        fill(&rig.server, self.options.scale)?;
-        Ok(rig)
-    }
-
-    /// Starts stock PostgreSQL whose commits wait for any four of six `pg_receivewal --synchronous`.
-    pub fn receivers(&self) -> Result<Rig> {
-        let mut rig = self.rig("receivers", self.options.port_base + 1)?;
-        let names: Vec<String> = (1..=RECEIVERS)
-            .map(|number| format!("receiver{number}"))
-            .collect();
-        let settings = Self::common_settings(&rig).with("wal_keep_size", "4GB");
-        rig.server.configure(&settings)?;
-        rig.server.start()?;
-        for name in &names {
-            let directory = rig.layout.root.join(name);
-            self.account.create_dir(&directory)?;
-            let mut command = self.account.command(self.binaries.postgres("pg_receivewal"));
-            let connection = format!(
-                "host=127.0.0.1 port={} user=postgres application_name={name}",
-                rig.server.port
-            );
-            command
-                .arg("--synchronous")
-                .arg("--directory")
-                .arg(&directory)
-                .arg("--dbname")
-                .arg(connection);
-            command.stdout(Stdio::null()).stderr(Stdio::null());
-            rig.processes
-                .push(command.spawn().context("start pg_receivewal")?);
-        }
-        let streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while number(&rig.server, streaming)? < f64::from(RECEIVERS) {
-            if Instant::now() > deadline {
-                bail!("the six log receivers are not streaming");
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        let standbys = format!("ANY {RECEIVER_QUORUM} ({})", names.join(", "));
-        super::psql::psql(
-            &rig.server,
-            &format!("ALTER SYSTEM SET synchronous_standby_names = '{standbys}'"),
-        )?;
-        super::psql::psql(&rig.server, "SELECT pg_reload_conf()")?;
         fill(&rig.server, self.options.scale)?;
         Ok(rig)
     }
@@ -159,7 +109,7 @@ impl<'a> Bench<'a> {
     /// Sets up a cluster that `prepare` fills and stops while it is still a stock server's. Starts six node processes
     /// without a volume, and adds the settings with which the next start imports the cluster.
     pub fn adopted(&self, name: &str, prepare: impl FnOnce(&Rig) -> Result<()>) -> Result<Rig> {
-        let mut rig = self.rig(name, self.options.port_base + 2)?;
+        let mut rig = self.rig(&self.root.join(name), self.options.port_base + 2)?;
         rig.server.configure(&Self::common_settings(&rig))?;
         prepare(&rig)?;
         rig.nodes = six_nodes(&rig.layout, self.options.port_base + 10);
@@ -205,6 +155,13 @@ impl Rig {
     }
 }
 
+/// Returns the settings in which all measured servers differ from the defaults.
+pub fn tuning() -> Settings {
+    Settings::default()
+        .with("shared_buffers", "256MB")
+        .with("max_wal_size", "4GB")
+}
+
 pub fn copy_tree(server: &Server, from: &Path, to: &Path) -> Result<()> {
     run(server.account.command("cp").args(["-a", "--"]).arg(from).arg(to))
 }
@@ -217,10 +174,12 @@ pub fn build_driver(bench: &Bench<'_>, name: &str) -> Result<PathBuf> {
 
 impl Drop for Rig {
     fn drop(&mut self) {
-        if self.server.postmaster().is_some()
-            && let Err(error) = self.server.stop(ShutdownMode::Immediate)
-        {
-            report::detail(&format!("{error:#}"));
+        for server in self.standbys.iter().chain([&self.server]) {
+            if server.postmaster().is_some()
+                && let Err(error) = server.stop(ShutdownMode::Immediate)
+            {
+                report::detail(&format!("{error:#}"));
+            }
         }
         for process in &mut self.processes {
             kill(process.id(), Signal::KILL);

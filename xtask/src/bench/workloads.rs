@@ -1,0 +1,154 @@
+//! Loads other than TPC-B, on the disk: pgbench's other scripts, sysbench, index builds, DDL and COPY.
+
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+use deployment::{Server, capture};
+
+use super::comparison::{Comparison, in_turns, lineup};
+use super::figure::Figures;
+use super::kernel::require_free;
+use super::peers::{Conditions, Peer};
+use super::psql::{psql, script};
+use super::setup::Bench;
+use super::start::seconds_to_answer;
+
+const CLIENTS: u32 = 8;
+/// Rows of pgbench's largest table, and of sysbench's, for each unit of scale.
+const PGBENCH_ROWS: u32 = 100_000;
+const SYSBENCH_ROWS: u32 = 10_000;
+const TABLES: u32 = 3000;
+/// The size of a row of COPY's input: a number of 7 digits, 96 random hexadecimal digits, and two separators.
+const ROW_BYTES: u32 = 105;
+/// The size of that input. It is loaded repeatedly.
+const INPUT_MB: u32 = 100;
+/// Disk space for each byte of input: six copies, the server's WAL, and its table.
+const DISK_SHARE: f64 = 10.0;
+
+pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    crate::setup::install_tools(&["sysbench"])?;
+    let options = bench.options;
+    let comparison = Comparison::filled(
+        bench,
+        &[Peer::Stock, Peer::Receivers, Peer::Standbys],
+        Conditions::default(),
+    )?;
+    for builtin in ["simple-update", "select-only"] {
+        comparison.measure(figures, &builtin.replace('-', "_"), "tps", |_, rig| {
+            Ok(script(&rig.server, builtin, CLIENTS, options.seconds)?.tps)
+        })?;
+    }
+    for (_, rig) in &comparison.rigs {
+        sysbench(bench, &rig.server, "oltp_read_write", "prepare")?;
+    }
+    for test in ["oltp_write_only", "oltp_read_write", "oltp_point_select"] {
+        comparison.measure(figures, test, "tps", |_, rig| {
+            let output = sysbench(bench, &rig.server, test, "run")?;
+            transactions_per_second(&output).with_context(|| format!("sysbench printed {output}"))
+        })?;
+    }
+    comparison
+        .measure(figures, "index_build", "rows/s", |_, rig| {
+            let seconds = seconds_of(
+                &rig.server,
+                "CREATE INDEX built ON pgbench_accounts (abalance, aid)",
+            )?;
+            psql(&rig.server, "DROP INDEX built")?;
+            Ok(f64::from(options.scale * PGBENCH_ROWS) / seconds)
+        })
+        .map(drop)
+}
+
+/// Creates tables with a primary key, each in a transaction of its own.
+pub fn ddl(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    let comparison = Comparison::start(bench, &[Peer::Stock], Conditions::default())?;
+    let create = format!(
+        "DO $$ BEGIN FOR i IN 1..{TABLES} LOOP \
+         EXECUTE format('CREATE TABLE t%s (id int PRIMARY KEY, value text)', txid_current()); COMMIT; END LOOP; END $$"
+    );
+    comparison
+        .measure(figures, "ddl", "tables/s", |_, rig| {
+            Ok(f64::from(TABLES) / seconds_of(&rig.server, &create)?)
+        })
+        .map(drop)
+}
+
+/// Each load goes to a new deployment, so that the disk holds one at a time.
+pub fn copy(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    let peers = lineup(bench, &[Peer::Receivers]);
+    let name = format!("copy_{}_mb", bench.options.copy_mb);
+    in_turns(&peers, bench.options.rounds, figures, &name, "MB/s", |index| {
+        load(bench, &peers[index].start(bench, Conditions::default())?.server)
+    })
+    .map(drop)
+}
+
+/// Measures the time to the first answer after a SIGKILL at the end of a load.
+pub fn restart_after_copy(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    let peers = lineup(bench, &[]);
+    let name = format!("restart_after_copy_{}_mb", bench.options.copy_mb);
+    in_turns(&peers, bench.options.rounds, figures, &name, "s", |index| {
+        let rig = peers[index].start(bench, Conditions::default())?;
+        load(bench, &rig.server)?;
+        rig.server.kill_everything()?;
+        seconds_to_answer(&rig.server, "TABLE loaded LIMIT 1")
+    })
+    .map(drop)
+}
+
+/// Returns the speed of COPY, in MB of input per second.
+fn load(bench: &Bench<'_>, server: &Server) -> Result<f64> {
+    require_free(
+        &bench.root,
+        f64::from(bench.options.copy_mb) / 1000.0 * DISK_SHARE,
+    )?;
+    let input = server.pgdata.with_file_name("rows");
+    let (input, rows) = (input.display(), INPUT_MB * 1_000_000 / ROW_BYTES);
+    psql(
+        server,
+        &format!(
+            "CREATE TABLE loaded (id int, text text); \
+         COPY (SELECT 1000000 + g, encode(sha384(int4send(g)), 'hex') FROM generate_series(1, {rows}) g) TO '{input}'"
+        ),
+    )?;
+    let times = bench.options.copy_mb.div_ceil(INPUT_MB);
+    let seconds = seconds_of(
+        server,
+        &format!("COPY loaded FROM '{input}';").repeat(times as usize),
+    )?;
+    Ok(f64::from(times * INPUT_MB) / seconds)
+}
+
+fn seconds_of(server: &Server, statements: &str) -> Result<f64> {
+    let started = Instant::now();
+    psql(server, statements)?;
+    Ok(started.elapsed().as_secs_f64())
+}
+
+fn sysbench(bench: &Bench<'_>, server: &Server, test: &str, step: &str) -> Result<String> {
+    let mut command = Command::new("sysbench");
+    command.args([
+        test,
+        "--db-driver=pgsql",
+        "--pgsql-host=127.0.0.1",
+        "--pgsql-user=postgres",
+        "--pgsql-db=postgres",
+    ]);
+    // The default distribution makes deadlocks, each of which takes a second.
+    command.arg("--rand-type=uniform").args([
+        format!("--pgsql-port={}", server.port),
+        format!("--table-size={}", bench.options.scale * SYSBENCH_ROWS),
+        format!("--threads={CLIENTS}"),
+        format!("--time={}", bench.options.seconds),
+    ]);
+    capture(command.arg(step))
+}
+
+/// Reads the line `transactions: 5000 (999.50 per sec.)`.
+fn transactions_per_second(output: &str) -> Option<f64> {
+    let line = output
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("transactions:"))?;
+    line.split_once('(')?.1.split(' ').next()?.parse().ok()
+}
