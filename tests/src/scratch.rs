@@ -4,6 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use deployment::{Account, workspace_root};
+use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, StatxFlags, statvfs, statx};
+
+/// Files in memory outlive a killed process just as those on a disk, and take no time to sync or remove. Tests of disks that
+/// fail bring their own file systems.
+const MEMORY: &str = "/dev/shm";
+const NEEDED_MEMORY_BYTES: u64 = 14 << 30;
 
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
@@ -13,8 +19,8 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Creates a directory below `PG_QUORUM_TEST_DIR`, the workspace's `target/`, or `/var/tmp` if the servers' account
-    /// cannot reach `target/`.
+    /// Creates a directory below `PG_QUORUM_TEST_DIR`, or else in the first of these that is suitable: `/dev/shm`, the
+    /// workspace's `target/`, `/var/tmp`.
     ///
     /// # Panics
     /// If it cannot be created.
@@ -35,12 +41,33 @@ fn root(account: &Account) -> PathBuf {
     if let Some(root) = std::env::var_os("PG_QUORUM_TEST_DIR") {
         return PathBuf::from(root);
     }
+    if !crate::is_full() && is_memory_suitable() {
+        return Path::new(MEMORY).join("pg_quorum-tests");
+    }
     let target = workspace_root().join("target");
     if account.can_enter(&target) {
         target.join("system-tests")
     } else {
         PathBuf::from("/var/tmp/pg_quorum-tests")
     }
+}
+
+fn is_memory_suitable() -> bool {
+    let has_room = statvfs(MEMORY).is_ok_and(|found| {
+        found.f_bavail * found.f_frsize >= NEEDED_MEMORY_BYTES
+            && !found.f_flag.contains(StatVfsMountFlags::NOEXEC)
+    });
+    // Without `STATX_MNT_ID_UNIQUE` (Linux 6.8), a server keeps no pages on tmpfs across a crash.
+    let unique_id = StatxFlags::from_bits_retain(0x4000);
+    let has_unique_id = statx(CWD, MEMORY, AtFlags::empty(), unique_id)
+        .is_ok_and(|found| found.stx_mask & unique_id.bits() != 0);
+    has_room && has_unique_id && available_memory_bytes() >= Some(NEEDED_MEMORY_BYTES)
+}
+
+fn available_memory_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
 impl Drop for Scratch {

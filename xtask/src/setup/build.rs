@@ -66,6 +66,10 @@ fn build_selection(binaries: &Binaries, selection: &[&str], programs: &[&str]) -
     for program in ["quorumd", "quorumctl"].iter().chain(programs) {
         command.args(["--bin", program]);
     }
+    if !programs.is_empty() {
+        // They are the drivers of benchmarks.
+        command.arg("--config=profile.release.package.pg-quorum-tests.opt-level=3");
+    }
     let library = KeptLibrary::of(binaries)?;
     if library.is_current() {
         return capture(&mut command).map(drop);

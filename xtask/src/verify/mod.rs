@@ -1,21 +1,18 @@
 //! `cargo xtask test`: the checks, the unit tests, and the whole-system suites.
 
-mod beside_others;
+mod lanes;
 mod suites;
 mod tally;
 
 use std::process::ExitCode;
-use std::time::Instant;
 
 use anyhow::{Result, bail};
 use clap::Args;
 use deployment::Binaries;
 use types::PgMajor;
 
-use self::beside_others::BesideOthers;
 use self::suites::{Seeds, Suite};
-use self::tally::Tally;
-use crate::{package, report, setup};
+use crate::setup;
 
 #[derive(Args)]
 pub struct TestOptions {
@@ -25,9 +22,10 @@ pub struct TestOptions {
     /// Run the system suites at full length: every round, every subset.
     #[arg(long)]
     full: bool,
-    /// Run the system suites on this major version of PostgreSQL: 15, 17 or 18.
-    #[arg(long, value_name = "VERSION", default_value_t = Binaries::locate().major)]
-    postgres: PgMajor,
+    /// Run the system suites on this major version of PostgreSQL only: 15, 17 or 18 [default: the distribution's; if no
+    /// suite is named, also a share on the others, or everything with --full].
+    #[arg(long, value_name = "VERSION")]
+    postgres: Option<PgMajor>,
     #[command(flatten)]
     seeds: Seeds,
     /// List the suites and exit.
@@ -40,7 +38,8 @@ pub struct TestOptions {
 /// # Errors
 /// An unknown suite, or a machine that cannot be set up. Failing tests are reported by the exit code, not as an error.
 pub fn test(options: &TestOptions) -> Result<ExitCode> {
-    let all = suites::all(options.seeds, options.postgres)?;
+    let major = options.postgres.unwrap_or_else(|| Binaries::locate().major);
+    let all = suites::all(options.seeds, major)?;
     if options.list {
         for suite in &all {
             println!("{}", suite.name());
@@ -52,26 +51,17 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
     {
         bail!("cannot use --seeds or --seed without the suite sim");
     }
+    if options.suites.is_empty() && options.postgres.is_none() {
+        let others = PgMajor::ALL.into_iter().filter(|other| *other != major);
+        let repeated = others.flat_map(|other| {
+            chosen
+                .iter()
+                .filter_map(move |suite| suite.repeated_on(other, options.full))
+        });
+        chosen = repeated.chain(chosen.clone()).collect();
+    }
     setup::prepare_workspace()?;
-    let has_others = chosen
-        .iter()
-        .any(|suite| suite.needs_servers() && !suite.runs_beside_others());
-    let beside: Vec<Suite> = chosen
-        .extract_if(.., |suite| has_others && suite.runs_beside_others())
-        .collect();
-    let mut running = None;
-    let mut tally = Tally::default();
-    for suite in &chosen {
-        if suite.needs_servers() && running.is_none() {
-            setup::prepare_postgres(options.postgres)?;
-            running = Some(BesideOthers::start(beside.clone(), options.full));
-        }
-        report::step(&format!("Suite {}", suite.name()));
-        tally.add(&run(suite, options.full, &mut |line| println!("{line}"))?);
-    }
-    if let Some(running) = running {
-        tally.add(&running.finish()?);
-    }
+    let tally = lanes::run(&chosen, major, options.full)?;
     // Printed last, so that the end of the output is enough to find them.
     for reason in &tally.reasons {
         println!("{reason}");
@@ -85,49 +75,6 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
     } else {
         ExitCode::FAILURE
     })
-}
-
-fn run(suite: &Suite, full: bool, print: &mut dyn FnMut(&str)) -> Result<Tally> {
-    let begin = Instant::now();
-    let tally = match prepare(suite) {
-        Ok(()) => suite.run(full, print)?,
-        Err(error) => {
-            report::detail(&format!("{error:#}"));
-            Tally::one(suite.name(), false)
-        }
-    };
-    report::detail(&format!(
-        "{}: {tally} in {} s",
-        suite.name(),
-        begin.elapsed().as_secs()
-    ));
-    Ok(tally)
-}
-
-/// Prepares what this suite needs besides the packages and the build. If this fails, so does the suite, and the others
-/// still run.
-fn prepare(suite: &Suite) -> Result<()> {
-    let Suite::System { name, major } = suite else {
-        return Ok(());
-    };
-    if suite.needs_postgres_source() {
-        setup::prepare_postgres_source(&setup::install_postgres(*major)?)?;
-    }
-    if name == "archive" {
-        setup::install_seaweedfs()?;
-    }
-    if name == "packages" {
-        package::prepare_test()?;
-    }
-    if name == "versions" {
-        for major in PgMajor::ALL {
-            setup::prepare_postgres(major)?;
-        }
-    }
-    if suite.needs_extensions() {
-        setup::install_extension_packages()?;
-    }
-    Ok(())
 }
 
 fn choose(all: Vec<Suite>, names: &[String]) -> Result<Vec<Suite>> {

@@ -1,17 +1,19 @@
 //! The test suites and how they run.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use deployment::{Binaries, workspace_root};
+use deployment::{Binaries, capture, workspace_root};
 use types::PgMajor;
 
 use super::tally::{Tally, TestOutput};
-use crate::report;
 use crate::setup::cargo;
+use crate::{package, report, setup};
 
 /// The seeds of the simulation.
 #[derive(Args, Clone, Copy, PartialEq, Eq, Default)]
@@ -45,15 +47,34 @@ pub enum Suite {
     /// The simulation of the protocol, with its figures. It is also part of `Unit`.
     Simulation(Seeds),
     /// A file or directory in tests/tests: real servers and nodes, one test at a time.
-    System { name: String, major: PgMajor },
+    System {
+        name: String,
+        major: PgMajor,
+        is_share: bool,
+    },
 }
+
+/// When a suite runs: see `lanes`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lane {
+    Busy,
+    Waiting,
+    /// It needs further builds.
+    Later,
+    /// It tests no time limits, and so may take as long as it likes.
+    Background,
+}
+
+/// The system suites' programs. They run without cargo, which would wait for builds in the background.
+pub struct Executables(BTreeMap<String, PathBuf>);
 
 /// System suites of stock servers only: they need neither the nodes nor the extension.
 const STOCK_ONLY: [&str; 1] = ["redo"];
 /// System suites that run only when they are named, because they install packages that nothing else needs.
 const ON_REQUEST: [&str; 1] = ["extensions"];
 /// System suites that spend most of their time waiting for leases and timeouts.
-const MOSTLY_WAITING: [&str; 6] = [
+const MOSTLY_WAITING: [&str; 7] = [
+    "archive",
     "node_faults",
     "ownership",
     "quorum_loss",
@@ -61,12 +82,14 @@ const MOSTLY_WAITING: [&str; 6] = [
     "refusals",
     "tls",
 ];
-/// Where the ports of a suite begin that runs beside the others, above theirs.
-const BESIDE_PORT_BASE: &str = "18000";
+/// System suites that use all major versions.
+const OF_ALL_VERSIONS: [&str; 2] = ["packages", "versions"];
+/// The system suites that also run on the major versions that are not the distribution's.
+const SHARE: [&str; 7] = ["burn", "crash", "majors", "redo", "regress", "replicas", "wal"];
 /// System suites that run PostgreSQL's own regression tests.
 const NEED_POSTGRES_SOURCE: [&str; 3] = ["recovery", "redo", "regress"];
 
-/// Returns all suites in the order in which they run, the quick ones first.
+/// Returns all suites for one major version.
 pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
     let mut suites = vec![
         Suite::Check {
@@ -97,7 +120,7 @@ pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
     let directory = workspace_root().join("tests/tests");
     let entries = fs::read_dir(&directory).with_context(|| format!("read {}", directory.display()))?;
     // A test is a file, or a directory with a main.rs.
-    let stem = |path: std::path::PathBuf| {
+    let stem = |path: PathBuf| {
         let is_test = path.extension().is_some_and(|end| end == "rs") || path.join("main.rs").is_file();
         is_test
             .then(|| path.file_stem()?.to_str().map(str::to_owned))
@@ -105,7 +128,11 @@ pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
     };
     let mut names: Vec<String> = entries.filter_map(|entry| stem(entry.ok()?.path())).collect();
     names.sort();
-    suites.extend(names.into_iter().map(|name| Suite::System { name, major }));
+    suites.extend(names.into_iter().map(|name| Suite::System {
+        name,
+        major,
+        is_share: false,
+    }));
     Ok(suites)
 }
 
@@ -125,44 +152,79 @@ impl Suite {
         !matches!(self, Suite::Model | Suite::Simulation(_)) && !ON_REQUEST.contains(&self.name())
     }
 
-    /// Whether the suite needs third-party extensions.
-    pub fn needs_extensions(&self) -> bool {
-        self.name() == "extensions"
+    /// Returns the suite for a further major version, if it runs there.
+    pub fn repeated_on(&self, major: PgMajor, full: bool) -> Option<Suite> {
+        let Suite::System { name, .. } = self else {
+            return None;
+        };
+        let runs = if full {
+            !OF_ALL_VERSIONS.contains(&self.name())
+        } else {
+            SHARE.contains(&self.name())
+        };
+        runs.then(|| Suite::System {
+            name: name.clone(),
+            major,
+            is_share: !full,
+        })
     }
 
-    /// Whether the suite needs the release build and the installed extension.
-    pub fn needs_servers(&self) -> bool {
-        matches!(self, Suite::System { name, .. } if !STOCK_ONLY.contains(&name.as_str()))
+    /// Returns the suite's lane in a run that begins with version `first`.
+    pub fn lane(&self, first: PgMajor) -> Lane {
+        let name = &self.name();
+        match self {
+            Suite::Unit => Lane::Later,
+            Suite::System { major, .. } if !STOCK_ONLY.contains(name) => {
+                if *major != first || OF_ALL_VERSIONS.contains(name) {
+                    Lane::Later
+                } else if MOSTLY_WAITING.contains(name) {
+                    Lane::Waiting
+                } else {
+                    Lane::Busy
+                }
+            }
+            _ => Lane::Background,
+        }
     }
 
-    /// Whether the suite needs the server's source package.
-    pub fn needs_postgres_source(&self) -> bool {
-        NEED_POSTGRES_SOURCE.contains(&self.name())
-    }
-
-    /// Whether it may take as long as it likes: it tests no time limits, and shares nothing with the other suites.
-    pub fn is_patient(&self) -> bool {
-        STOCK_ONLY.contains(&self.name())
-    }
-
-    /// Whether it runs at the same time as other system suites.
-    pub fn runs_beside_others(&self) -> bool {
-        self.is_patient() || MOSTLY_WAITING.contains(&self.name())
-    }
-
-    /// Builds a system suite without running it.
+    /// Installs and builds what the suite needs.
     ///
     /// # Errors
-    /// The compiler's.
-    pub fn build(&self) -> Result<()> {
-        deployment::run(&mut system_test(self.name(), &["--no-run"]))
+    /// The failure of any of these steps.
+    pub fn prepare(&self) -> Result<()> {
+        let (name, major) = match self {
+            Suite::System { name, major, .. } => (name.as_str(), *major),
+            Suite::Unit => return deployment::run(unit_tests().arg("--no-run")),
+            _ => return Ok(()),
+        };
+        if !STOCK_ONLY.contains(&name) {
+            setup::prepare_postgres(major)?;
+        }
+        if NEED_POSTGRES_SOURCE.contains(&name) {
+            setup::prepare_postgres_source(&setup::install_postgres(major)?)?;
+        }
+        match name {
+            "archive" => setup::install_seaweedfs().map(drop),
+            "extensions" => setup::install_extension_packages(),
+            "packages" => package::prepare_test(),
+            "versions" => PgMajor::ALL
+                .into_iter()
+                .try_for_each(|major| setup::prepare_postgres(major).map(drop)),
+            _ => Ok(()),
+        }
     }
 
     /// Runs the suite and passes its output on to `print`, line by line.
     ///
     /// # Errors
     /// Cargo cannot be started. Failing tests are counted, not returned as an error.
-    pub fn run(&self, full: bool, print: &mut dyn FnMut(&str)) -> Result<Tally> {
+    pub fn run(
+        &self,
+        executables: &Executables,
+        full: bool,
+        port_base: u16,
+        print: &mut dyn FnMut(&str),
+    ) -> Result<Tally> {
         match self {
             Suite::Check { name, arguments } => check(name, arguments),
             Suite::Optional {
@@ -182,17 +244,7 @@ impl Suite {
                 report::detail(&format!("{program} is not installed: skipped"));
                 Ok(Tally::default())
             }
-            Suite::Unit => {
-                let arguments = [
-                    "test",
-                    "--release",
-                    "--no-fail-fast",
-                    "--workspace",
-                    "--exclude",
-                    "pg-quorum-tests",
-                ];
-                count_tests("unit", &mut cargo(&arguments), print)
-            }
+            Suite::Unit => count_tests("unit", &mut unit_tests(), print),
             Suite::Model => count_tests(self.name(), &mut protocol_test("model", full), print),
             Suite::Simulation(Seeds { seeds, seed }) => {
                 let mut command = protocol_test("simulation", full);
@@ -209,14 +261,23 @@ impl Suite {
                 }
                 count_tests(self.name(), &mut command, print)
             }
-            Suite::System { name, major } => {
-                let mut command = system_test(name, &["--", "--test-threads=1", "--nocapture"]);
+            Suite::System {
+                name,
+                major,
+                is_share,
+            } => {
+                let mut command =
+                    Command::new(executables.0.get(name).context("cargo has built no such test")?);
+                command
+                    .current_dir(workspace_root().join("tests"))
+                    .args(["--test-threads=1", "--nocapture"]);
+                command.env("PG_QUORUM_TEST_PORT_BASE", port_base.to_string());
                 command.env(Binaries::MAJOR_VARIABLE, major.to_string());
                 if full {
                     command.env("PG_QUORUM_TEST_FULL", "1");
                 }
-                if self.runs_beside_others() {
-                    command.env("PG_QUORUM_TEST_PORT_BASE", BESIDE_PORT_BASE);
+                if *is_share {
+                    command.env("PG_QUORUM_TEST_SHARE", "1");
                 }
                 count_tests(name, &mut command, print)
             }
@@ -224,12 +285,59 @@ impl Suite {
     }
 }
 
-/// A cargo command for one test of the system. It selects the whole workspace: a single package has other features, and
-/// its dependencies would be built again.
-fn system_test(name: &str, arguments: &[&str]) -> Command {
-    let mut command = cargo(&["test", "--release", "--workspace", "--test", name]);
-    command.args(arguments);
-    command
+impl std::fmt::Display for Suite {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Suite::System { name, major, .. } => write!(formatter, "{name} on {major}"),
+            _ => formatter.write_str(self.name()),
+        }
+    }
+}
+
+impl Executables {
+    /// Builds the system suites among `suites`.
+    ///
+    /// # Errors
+    /// The compiler's.
+    pub fn build(suites: &[Suite]) -> Result<Executables> {
+        let system = suites
+            .iter()
+            .filter(|suite| matches!(suite, Suite::System { .. }));
+        let targets: Vec<String> = system.map(|suite| format!("--test={}", suite.name())).collect();
+        if targets.is_empty() {
+            return Ok(Executables(BTreeMap::new()));
+        }
+        report::step("Building the system suites");
+        // A single package has other features than the workspace, and its dependencies would be built again.
+        let mut command = cargo(&[
+            "build",
+            "--release",
+            "--workspace",
+            "--message-format=json-render-diagnostics",
+        ]);
+        let messages = capture(command.args(targets).stderr(Stdio::inherit()))?;
+        let executable = |line| {
+            let message: serde_json::Value = serde_json::from_str(line).ok()?;
+            Path::new(message["manifest_path"].as_str()?)
+                .strip_prefix(workspace_root().join("tests"))
+                .ok()?;
+            Some((
+                message["target"]["name"].as_str()?.to_owned(),
+                message["executable"].as_str()?.into(),
+            ))
+        };
+        Ok(Executables(messages.lines().filter_map(executable).collect()))
+    }
+}
+
+fn unit_tests() -> Command {
+    cargo(&[
+        "test",
+        "--release",
+        "--no-fail-fast",
+        "--workspace",
+        "--exclude=pg-quorum-tests",
+    ])
 }
 
 /// A cargo command for one test of `crates/quorum`, which builds quickly without the rest of the workspace.
