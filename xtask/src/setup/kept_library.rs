@@ -71,6 +71,7 @@ impl KeptLibrary {
     }
 
     /// Runs a `cargo build` that prints JSON, and keeps the library that it reports.
+    #[expect(clippy::disallowed_methods, reason = "compared with the times of files")]
     pub fn build_with(self, cargo: &mut Command) -> Result<()> {
         let began = SystemTime::now();
         let artifacts: Vec<Artifact> = capture(cargo)?

@@ -85,7 +85,9 @@ const MOSTLY_WAITING: [&str; 7] = [
 /// System suites that use all major versions.
 const OF_ALL_VERSIONS: [&str; 2] = ["packages", "versions"];
 /// The system suites that also run on the major versions that are not the distribution's.
-const SHARE: [&str; 7] = ["burn", "crash", "majors", "redo", "regress", "replicas", "wal"];
+const SHARE: [&str; 8] = [
+    "burn", "crash", "majors", "redo", "regress", "replicas", "wal", "way_back",
+];
 /// System suites that run PostgreSQL's own regression tests.
 const NEED_POSTGRES_SOURCE: [&str; 3] = ["recovery", "redo", "regress"];
 
@@ -278,6 +280,9 @@ impl Suite {
                 }
                 if *is_share {
                     command.env("PG_QUORUM_TEST_SHARE", "1");
+                    command
+                        .args((name == "regress").then_some("--skip=postgresqls_own_tests_pass"))
+                        .arg("--exact");
                 }
                 count_tests(name, &mut command, print)
             }
