@@ -90,6 +90,8 @@ fn commits_wait_when_the_servers_token_has_expired_and_go_on_with_a_new_one() {
 
     // Open streams began with the first token, which is still valid. A node that comes back is shown the new one.
     cluster.renew_token(&volume, "5s");
+    // The server uses what it has read from the file for half a second.
+    thread::sleep(Duration::from_secs(1));
     for index in 0..cluster.nodes.len() {
         cluster.stop_node(index);
         cluster.start_node(index);

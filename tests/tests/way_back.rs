@@ -307,7 +307,11 @@ fn with_tablespace_below(copy: &Server, source_dump: &str, tablespaces: &Path) -
     assert!(oid.path().is_symlink());
     let place = tablespaces.join(oid.file_name());
     let relative = format!("pg_tblspc/{}", oid.file_name().to_string_lossy());
-    source_dump.replace(&format!("'{relative}'"), &format!("'{}'", text(&place)))
+    let location = format!("LOCATION '{}'", text(&place));
+    // From 17 on, a dump has no path for a tablespace inside the data directory.
+    source_dump
+        .replace(&format!("LOCATION '{relative}'"), &location)
+        .replace("LOCATION ''", &location)
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Storage nodes as processes: `quorumd`, one for each node or one for all six.
 
 use std::fs::{self, File};
+use std::io::Read;
+use std::net::{Shutdown, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -14,6 +16,8 @@ use crate::{Account, Binaries, DeploymentLayout, NODE_NAMES};
 
 /// How long to wait until a node listens.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait after that until it serves.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a node to stop before killing it.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -192,10 +196,15 @@ fn wait_until_listening(
     later: &[NodeProcess],
     log: &Path,
 ) -> Result<bool> {
-    let listens = |node: &NodeProcess| std::net::TcpStream::connect(("127.0.0.1", node.port)).is_ok();
+    let listens = |node: &NodeProcess| TcpStream::connect(("127.0.0.1", node.port)).is_ok();
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        if listens(node) {
+        if let Ok(mut probe) = TcpStream::connect(("127.0.0.1", node.port)) {
+            // A node listens before it has opened its segments. It closes an empty connection only afterwards.
+            probe.set_read_timeout(Some(OPEN_TIMEOUT))?;
+            let _ = probe
+                .shutdown(Shutdown::Write)
+                .and_then(|()| probe.read_to_end(&mut Vec::new()));
             return Ok(true);
         }
         // A child that ended is a zombie until it is waited for.

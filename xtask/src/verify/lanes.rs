@@ -6,7 +6,7 @@
 //!  background    builds for the later suites, clippy, redo ───────┘
 //! ```
 
-use std::sync::{Mutex, mpsc};
+use std::sync::{Barrier, Mutex, mpsc};
 use std::time::Instant;
 
 use anyhow::Result;
@@ -48,13 +48,15 @@ pub fn run(suites: &[Suite], major: PgMajor, full: bool) -> Result<Tally> {
     let foreground = [Lane::Busy, Lane::Waiting].map(|lane| prepared(lane).collect::<Vec<_>>());
     let (ready, later) = mpsc::channel();
     let later = &Mutex::new(later);
+    // Two busy suites beside the builds would come close to their time limits.
+    let halfway = &Barrier::new(foreground.len());
     std::thread::scope(|scope| {
         for (own, port_base) in foreground.into_iter().zip(PORT_BASES) {
             let later = std::iter::from_fn(|| later.lock().ok()?.recv().ok());
             scope.spawn(move || {
-                own.into_iter()
-                    .chain(later)
-                    .for_each(|suite| runner.run(suite, port_base))
+                own.into_iter().for_each(|suite| runner.run(suite, port_base));
+                halfway.wait();
+                later.for_each(|suite| runner.run(suite, port_base));
             });
         }
         scope.spawn(move || {

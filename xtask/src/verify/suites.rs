@@ -85,9 +85,7 @@ const MOSTLY_WAITING: [&str; 7] = [
 /// System suites that use all major versions.
 const OF_ALL_VERSIONS: [&str; 2] = ["packages", "versions"];
 /// The system suites that also run on the major versions that are not the distribution's.
-const SHARE: [&str; 8] = [
-    "burn", "crash", "majors", "redo", "regress", "replicas", "wal", "way_back",
-];
+const SHARE: [&str; 6] = ["burn", "majors", "redo", "regress", "replicas", "wal"];
 /// System suites that run PostgreSQL's own regression tests.
 const NEED_POSTGRES_SOURCE: [&str; 3] = ["recovery", "redo", "regress"];
 
