@@ -10,6 +10,7 @@ mod backpressure;
 mod databases;
 mod files;
 pub mod full_disk;
+mod gist_mask;
 mod libraries;
 mod promotion;
 mod redo;

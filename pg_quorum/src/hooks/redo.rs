@@ -21,7 +21,7 @@ use wal::{
     has_independent_pages,
 };
 
-use super::databases;
+use super::{databases, gist_mask};
 use crate::pg::patch::Patch;
 use crate::pg::{cache_files, redo, report, version};
 use crate::shared::{self, PageId, SharedState};
@@ -49,6 +49,7 @@ pub fn find() -> Vec<Patch> {
         }));
     }
     let _ = ORIGINALS.set(originals);
+    patches.extend(gist_mask::find(&table[pg_sys::RmgrIds::RM_GIST_ID as usize]));
     patches
 }
 
