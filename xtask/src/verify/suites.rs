@@ -73,13 +73,16 @@ const STOCK_ONLY: [&str; 1] = ["redo"];
 /// System suites that run only when they are named, because they install packages that nothing else needs.
 const ON_REQUEST: [&str; 1] = ["extensions"];
 /// System suites that spend most of their time waiting for leases and timeouts.
-const MOSTLY_WAITING: [&str; 7] = [
+const MOSTLY_WAITING: [&str; 10] = [
     "archive",
+    "failovers",
     "node_faults",
     "ownership",
     "quorum_loss",
     "recovery",
     "refusals",
+    "replicas",
+    "slots",
     "tls",
 ];
 /// System suites that use all major versions.
