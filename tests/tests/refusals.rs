@@ -36,7 +36,7 @@ fn fewer_than_four_nodes_are_named_and_the_start_is_refused() {
     // A short timeout, so that the test does not wait for the default one.
     configure(&cluster, "pg_quorum.attach_timeout", "3s");
     let said = cluster.refused_start();
-    assert_says(&said, &["FATAL", &cluster.nodes[0].address(), "4"]);
+    assert_says(&said, &["FATAL", &cluster.nodes[0].address(), "four"]);
     cluster.start_node(1);
     cluster.start_server();
     assert_eq!(sql::value(&mut cluster.connect(), "SELECT a FROM t"), "1");
