@@ -6,9 +6,10 @@
 //!   token                  volume, role, expiry
 //! ```
 //! Without token keys, any client that can connect may read and write; only the peer service refuses a compute's
-//! certificate. With token keys, each request is checked twice: here, before it reaches a service, for a valid token or
+//! certificate. With token keys, each gRPC call is checked twice: here, before it reaches a service, for a valid token or
 //! a node's certificate; then by the service, which knows what the request does, through its [`Grant`]. A stream checks
 //! its grant repeatedly, and so ends when its token expires or its key is withdrawn.
+//! An Append stream is not a gRPC call: its grant is checked before it gets a thread, and with every message.
 //!
 //! Refusals are gRPC errors (`unauthenticated`, `permission_denied`). They are counted, and logged at most once a
 //! second.

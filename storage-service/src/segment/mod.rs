@@ -3,7 +3,7 @@
 //! ```text
 //!  Promise, Start, Create, Import ──▶ control (one at a time, blocking) ──▶ machine ──▶ commands
 //!  Append ──▶ append ──▶ machine, then log queue            (one short lock)
-//!  log's writer thread ──▶ observer ──▶ machine ──▶ LogView (watch): replies, derived state, Start
+//!  a sync of the log ──▶ observer ──▶ machine ──▶ LogView (watch): replies, derived state, Start
 //!  catch_up: gossip, pulls        mend_log: damaged places        join: a log without a base
 //!  upkeep: metadata, trimming, a disk that was full
 //! ```
