@@ -29,9 +29,9 @@ pub enum DiskPressure {
 
 /// The limits of a trim.
 struct Limits {
-    /// Bytes to keep even if nothing needs them.
+    /// Bytes to keep at least, even if nothing needs them.
     unneeded_bytes: u64,
-    /// Bytes to keep if only a member needs them.
+    /// Bytes to keep at most if only a member needs them.
     for_members_bytes: u64,
     /// Whether the disk has room for log that only slots need.
     has_room_for_slots: bool,
@@ -69,11 +69,8 @@ impl HotLog {
             while let Some((&number, file)) = contents.files.first_key_value()
                 && number < kept_first
             {
-                let kept_bytes = match number < members_first {
-                    true => limits.unneeded_bytes,
-                    false => limits.for_members_bytes,
-                };
-                if bytes - file.bytes < kept_bytes {
+                let is_kept_for_members = number >= members_first && bytes <= limits.for_members_bytes;
+                if is_kept_for_members || bytes - file.bytes < limits.unneeded_bytes {
                     break;
                 }
                 bytes -= file.bytes;
@@ -120,13 +117,9 @@ impl HotLog {
             false => self.settings.retention_bytes,
         };
         let is_crowded = self.disk_pressure() != DiskPressure::Low;
-        let for_members_bytes = match is_crowded {
-            true => unneeded_bytes,
-            false => self.settings.kept_bytes.max(unneeded_bytes),
-        };
         Limits {
             unneeded_bytes,
-            for_members_bytes,
+            for_members_bytes: if is_crowded { 0 } else { self.settings.kept_bytes },
             has_room_for_slots: !is_crowded,
         }
     }

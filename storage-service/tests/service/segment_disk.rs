@@ -330,9 +330,12 @@ fn members_that_are_away_keep_no_more_log_than_the_limit() {
         site.hear(member, end, BASE);
     }
     wait_for("the log is trimmed", || {
-        site.log_bytes() < kept_bytes + 2 * FILE_BYTES
+        site.segment.log().bytes_on_disk() <= kept_bytes
     });
-    assert!(site.log_bytes() >= kept_bytes, "the limit is in use");
+    assert!(
+        site.log_bytes() >= kept_bytes - 2 * FILE_BYTES,
+        "the limit is in use"
+    );
     assert_eq!(site.segment.members_left_behind(), [NodeName("n5".into())]);
     // The member comes back as a new one, or was completed from a node that had more.
     site.hear(4, end, BASE);
