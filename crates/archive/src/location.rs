@@ -133,6 +133,19 @@ fn object(meta: &ObjectMeta) -> Object {
     }
 }
 
+/// Describes an error in one line. The library's own text leaves out why a request could not be sent.
+fn with_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut text = error.to_string();
+    let cause = std::iter::successors(error.source(), |error| error.source()).last();
+    if let Some(cause) = cause
+        .map(ToString::to_string)
+        .filter(|cause| !text.contains(cause))
+    {
+        text = format!("{text}: {cause}");
+    }
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
 impl RealStore {
     /// Makes no request, so that a node starts while its archive is away.
     pub fn new(location: &Location, credentials: Option<&Path>) -> Result<RealStore> {
@@ -184,7 +197,7 @@ impl RealStore {
                 ArchiveError::Denied(self.location.to_string())
             }
             Error::NotFound { .. } => ArchiveError::Missing(name.to_owned()),
-            _ => ArchiveError::Request(text),
+            _ => ArchiveError::Request(with_cause(error)),
         }
     }
 }
@@ -253,5 +266,23 @@ impl Objects for RealStore {
             blocking(|| fs::File::open(folder.join(name).with_file_name("."))?.sync_all())?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_cannot_be_sent_says_why_and_keeps_the_signature_secret() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let credentials = "AZURE_STORAGE_ACCOUNT_NAME=a\nAZURE_STORAGE_ENDPOINT=http://127.0.0.1:1\nAZURE_STORAGE_SAS_KEY=sig=secret";
+        std::fs::write(&file, credentials).unwrap();
+        let store = RealStore::new(&"az://backups/a".parse().unwrap(), Some(file.path())).unwrap();
+        let message = store.get("name").await.unwrap_err().to_string();
+        assert!(
+            message.contains("URL scheme is not allowed") && !message.contains("secret"),
+            "{message}"
+        );
     }
 }

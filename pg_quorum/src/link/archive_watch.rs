@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use client::{ArchiveWatch, Attachment, Transport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 use tokio::sync::watch;
-use types::ArchiveReport;
+use types::{ArchiveReport, Lsn};
 
 use crate::pg::report;
 use crate::shared::SharedState;
@@ -46,8 +46,8 @@ pub async fn run(
 #[derive(Default)]
 struct Warnings {
     warned_at: Option<Instant>,
-    /// Whether the last message was a warning.
-    is_open: bool,
+    /// Where the archive ended, if the last message was a warning.
+    stuck_at: Option<Lsn>,
     gaps: u64,
 }
 
@@ -59,7 +59,7 @@ impl Warnings {
                     .warned_at
                     .is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) =>
             {
-                (self.warned_at, self.is_open) = (Some(Instant::now()), true);
+                (self.warned_at, self.stuck_at) = (Some(Instant::now()), Some(archive.summary.archived_lsn));
                 let detail = format!(
                     "The archive ends at {}, and is {} seconds behind.",
                     archive.summary.archived_lsn,
@@ -70,8 +70,12 @@ impl Warnings {
                     &detail,
                 );
             }
-            None if self.is_open => {
-                self.is_open = false;
+            // A node that has just restarted knows of no problem either.
+            None if self
+                .stuck_at
+                .is_some_and(|end| end < archive.summary.archived_lsn) =>
+            {
+                self.stuck_at = None;
                 pgrx::log!("pg_quorum: the archive works again");
             }
             Some(_) | None => {}

@@ -197,3 +197,28 @@ fn wal_above_the_vdl_is_not_archived() {
         archived_lsn(&archived) >= undurable
     });
 }
+
+#[test]
+fn another_member_steps_in_for_one_whose_snapshots_fail() {
+    let folder = folder();
+    let archived = Archived::start(
+        "archive-turn",
+        &folder.path().to_string_lossy(),
+        "--archive-snapshot-seconds 1",
+    );
+    let links = archived.cluster.nodes[archived.turns()[0]]
+        .segment_dir()
+        .join("uploading");
+    wait_for("a file is in the way of the links", PATIENCE, || {
+        fs::write(&links, "").is_ok()
+    });
+    execute(&archived.cluster.server, "CREATE TABLE t ()");
+    let durable = durable_lsn(&archived);
+    archived.force_round();
+    wait_for("a later snapshot", PATIENCE, || {
+        execute(&archived.cluster.server, "INSERT INTO t DEFAULT VALUES");
+        archived.json("archive status")["snapshot_lsn"].as_u64() >= Some(durable)
+    });
+    assert!(links.is_file());
+    archived.run("archive verify");
+}

@@ -19,6 +19,7 @@ fn a_dropped_table_and_a_lost_volume_come_back_from_the_archive() {
     let mut archived = Archived::start("archive-back", &folder.path().to_string_lossy(), "");
     a_stock_standby_and_pg_waldump_read_the_archive(&archived);
     a_dropped_table_comes_back_while_the_original_serves_on(&archived);
+    a_used_uuid_is_refused(&archived, "already exists");
     let volumes = archived.cluster.nodes[0].segment_dirs().len();
     let bindir = archived.cluster.server.binaries.postgres.display();
     print!("{}", archived.run(&format!("archive drill --bindir {bindir}")));
@@ -42,6 +43,7 @@ fn a_dropped_table_and_a_lost_volume_come_back_from_the_archive() {
     let own = folder.path().join(&archived.volume);
     bad_input_changes_nothing(&archived, &own);
     a_token_opens_no_other_archive(&archived, folder.path());
+    a_used_uuid_is_refused(&archived, "is already in the archive");
     let volume = a_restore_continues_where_it_broke_off(&mut archived, &own);
     let server = archived.attach(&volume);
     assert_eq!(value(&server, ROWS), "7");
@@ -224,4 +226,19 @@ fn a_restore_continues_where_it_broke_off(archived: &mut Archived, own: &Path) -
     let volume = archived.restore("");
     archived.cluster.start_node(5);
     volume
+}
+
+/// Two volumes with one UUID would share an archive.
+fn a_used_uuid_is_refused(archived: &Archived, words: &str) {
+    let (pki, Archived { volume, from, .. }) = (archived.cluster.layout.pki(), archived);
+    archived.run(&format!(
+        "--volume {volume} pki token --dir {} --name used",
+        pki.display()
+    ));
+    let token = pki.join("used.token");
+    archived.assert_refused(
+        &format!("volume restore {from} --new-token {}", token.display()),
+        words,
+    );
+    fs::remove_file(token).expect("remove the token");
 }
