@@ -11,6 +11,8 @@ use tonic::{Request, Status};
 
 use crate::Transport;
 
+/// The largest HTTP/2 frame that a node may send. Each frame takes a system call, and the default holds only two pages.
+const FRAME_BYTES: u32 = 256 << 10;
 /// The most bytes that a node may send on one stream before they are read.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 /// The same limit for all streams of a connection together.
@@ -65,6 +67,7 @@ impl NodeClient {
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
+            .max_frame_size(FRAME_BYTES)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         Ok(NodeClient {

@@ -31,12 +31,12 @@ use crate::metrics::Latency;
 const MAX_QUEUED_BYTES: usize = 32 << 20;
 /// Maximum bytes of one write. A larger batch is written alone.
 const MAX_WRITE_BYTES: usize = 8 << 20;
-/// Zeros to write after the frames. Syncing bytes inside a file costs less than syncing a longer file.
-const ALLOCATED_AHEAD_BYTES: u64 = 1 << 20;
-/// The same in a new file, so that a clone that is hardly written stays small.
-const FIRST_AHEAD_BYTES: u64 = 64 << 10;
+/// The least and the most zeros to write after the frames. Syncing bytes inside a file costs less than syncing a longer file,
+/// but one commit has to wait for the zeros.
+const LEAST_AHEAD_BYTES: u64 = 16 << 10;
+const MOST_AHEAD_BYTES: u64 = 256 << 10;
 /// Size from which a write extends the file itself, without zeros written ahead.
-const LARGE_WRITE_BYTES: u64 = 128 << 10;
+const LARGE_WRITE_BYTES: u64 = 32 << 10;
 /// Size from which a group is left to the writer thread, so that its connection can receive the next one meanwhile.
 const HANDED_OVER_BYTES: usize = 64 << 10;
 /// Capacity of the write buffer to keep between writes.
@@ -196,8 +196,9 @@ pub struct HotLog {
     pub(super) holes: Mutex<Vec<Hole>>,
     /// The positions from which log is held. Locked first, and while files are trimmed, linked or mended.
     pub(super) holds: Mutex<Vec<Weak<Lsn>>>,
-    /// Held while the last file is written or closed. Locked before the queue and the contents.
-    last_file: Mutex<()>,
+    /// Held while the last file is written or closed. Locked before the queue and the contents. Counts the bytes since
+    /// the last large write.
+    last_file: Mutex<u64>,
     observer: OnceLock<Weak<dyn LogObserver>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     pub counters: LogCounters,
@@ -615,7 +616,7 @@ impl HotLog {
 
     fn write_and_sync(&self, mut frames: Vec<Frame>, buffer: &mut BytesMut) -> io::Result<Lsn> {
         self.check_reserve(0)?;
-        let _last_file = self.last_file.lock();
+        let mut small_bytes = self.last_file.lock();
         let (number, tail) = self.tail_with_room()?;
         buffer.clear();
         let mut offsets = Vec::with_capacity(frames.len());
@@ -624,7 +625,7 @@ impl HotLog {
             frame.synced_bytes = tail.bytes;
             frame.write_seeded(tail.seed, buffer);
         }
-        let allocated = self.allocate_ahead(&tail, buffer.len() as u64);
+        let allocated = self.allocate_ahead(&tail, buffer.len() as u64, &mut small_bytes);
         let started = Instant::now();
         tail.file.write_at(buffer, tail.bytes)?;
         if !self.settings.sync_delay.is_zero() {
@@ -662,13 +663,19 @@ impl HotLog {
 
     /// Writes zeros after the place of a small write, so that most syncs need not record a longer file. Returns the
     /// resulting length of the file. A failure is ignored, because there may be room for the frames even if there is
-    /// none for the zeros.
-    fn allocate_ahead(&self, tail: &LogFile, bytes: u64) -> u64 {
+    /// none for the zeros. Their number grows with the run of small writes, so that a bulk load between commits is not
+    /// written twice, and a clone that is hardly written stays small.
+    fn allocate_ahead(&self, tail: &LogFile, bytes: u64, small_bytes: &mut u64) -> u64 {
+        *small_bytes = if bytes < LARGE_WRITE_BYTES {
+            *small_bytes + bytes
+        } else {
+            0
+        };
         let end = tail.bytes + bytes;
         if end <= tail.allocated || bytes >= LARGE_WRITE_BYTES || end >= self.settings.file_bytes {
             return tail.allocated;
         }
-        let ahead = tail.bytes.clamp(FIRST_AHEAD_BYTES, ALLOCATED_AHEAD_BYTES);
+        let ahead = (*small_bytes).clamp(LEAST_AHEAD_BYTES, MOST_AHEAD_BYTES);
         let until = (end + ahead).min(self.settings.file_bytes);
         let zeros = vec![0; (until - tail.allocated) as usize];
         match tail.file.write_at(&zeros, tail.allocated) {

@@ -57,6 +57,8 @@ use crate::services::{
     WalService, serve_appends,
 };
 
+/// The largest HTTP/2 frame to receive. Each frame takes a system call, and the default is 16 kB.
+pub const FRAME_BYTES: u32 = 256 << 10;
 /// HTTP/2 windows, large enough that an import does not wait for window updates.
 pub const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 pub const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
@@ -179,6 +181,7 @@ async fn serve(listener: TcpListener, node: ObservedNode, stopped: oneshot::Rece
     let served = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .max_frame_size(FRAME_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .layer(InterceptorLayer::new(move |request| access.admit(request)))

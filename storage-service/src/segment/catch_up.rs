@@ -493,6 +493,7 @@ pub fn peer_channel(address: &str, tls: Option<&Tls>) -> Option<Channel> {
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
         .keep_alive_while_idle(true)
+        .max_frame_size(crate::node::FRAME_BYTES)
         .initial_stream_window_size(crate::node::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(crate::node::CONNECTION_WINDOW_BYTES)
         .tcp_nodelay(true);
