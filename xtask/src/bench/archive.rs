@@ -9,11 +9,14 @@ use anyhow::{Context, Result, anyhow};
 use deployment::{NodeProcess, ShutdownMode, capture};
 use serde_json::Value;
 
-use super::figure::{Figures, median};
-use super::psql::{pgbench, psql};
+use super::figure::Figures;
+use super::kernel::{proc_number, wait_until_quiet};
+use super::psql::{pgbench, pgbench_command, psql};
 use super::setup::{Bench, Rig};
 
 const CLIENTS: u32 = 8;
+/// How many ports a rig takes.
+const PORTS: u16 = 16;
 /// The default of `archive_delay`.
 const DELAY_SECONDS: f64 = 30.0;
 const KEPT_LOG_MB: u32 = 256;
@@ -96,34 +99,60 @@ impl ArchivedRig<'_> {
             .with_context(|| format!("no node has the metric {name}"))
     }
 
-    fn total(&self, name: &str) -> Result<f64> {
-        self.metric(name, |one, other| one + other)
+    /// Returns the resident memory of all nodes.
+    fn memory_mb(&self) -> Result<f64> {
+        let of = |node: &std::process::Child| Ok(proc_number(node.id(), "status", "VmRSS:")? / 1000.0);
+        self.rig.processes.iter().map(of).sum()
     }
 
-    fn tps(&self, seconds: u32) -> Result<f64> {
-        // Warms up the server, which has just restarted.
-        pgbench(&self.rig.server, CLIENTS, 2)?;
-        Ok(pgbench(&self.rig.server, CLIENTS, seconds)?.tps)
+    fn total(&self, name: &str) -> Result<f64> {
+        self.metric(name, |one, other| one + other)
     }
 }
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let mut archived = ArchivedRig {
-        bench,
-        rig: bench.quorum()?,
-    };
-    std::thread::sleep(SETTLE);
-    day(&mut archived, figures)?;
-    let (mut on, mut off) = (Vec::new(), Vec::new());
-    for round in 0..bench.options.rounds {
-        archived.restart(&[])?;
-        off.push(archived.tps(bench.options.seconds)?);
+    with_pair(bench, |on, off| {
         // With the default delay, a short run would end before the first upload.
-        archived.start_archive(&round.to_string(), &["--archive-delay=1".to_owned()])?;
-        on.push(archived.tps(bench.options.seconds)?);
+        on.start_archive("commits", &["--archive-delay=1".to_owned()])?;
+        off.restart(&[])?;
+        compare_commits("archive_commits", [on, off], figures)?;
+        off.rig.server.stop(ShutdownMode::Fast)?;
+        std::thread::sleep(SETTLE);
+        day(on, figures)
+    })
+}
+
+/// Calls `work` with two equal rigs, which have no archive yet.
+fn with_pair(
+    bench: &Bench<'_>,
+    work: impl for<'a> FnOnce(&mut ArchivedRig<'a>, &mut ArchivedRig<'a>) -> Result<()>,
+) -> Result<()> {
+    let mut options = bench.options.clone();
+    options.port_base += PORTS;
+    let second = Bench {
+        options: &options,
+        account: bench.account.clone(),
+        binaries: bench.binaries.clone(),
+        root: bench.root.join("second"),
+    };
+    let [on, off] = [bench, &second].map(|bench| bench.quorum().map(|rig| ArchivedRig { bench, rig }));
+    work(&mut on?, &mut off?)
+}
+
+/// Reports the throughput of the first rig against that of the second.
+fn compare_commits(name: &str, rigs: [&ArchivedRig<'_>; 2], figures: &mut Figures) -> Result<()> {
+    let options = rigs[0].bench.options;
+    let mut tps: [Vec<f64>; 2] = Default::default();
+    // The first round warms up.
+    for _ in 0..=options.rounds {
+        for (archived, tps) in rigs.iter().zip(&mut tps) {
+            wait_until_quiet()?;
+            tps.push(pgbench(&archived.rig.server, CLIENTS, options.seconds)?.tps);
+            // The last upload of a turn must not fall into the next one.
+            std::thread::sleep(Duration::from_secs(1));
+        }
     }
-    figures.compare("archive_commits", median(on), median(off), "tps")?;
-    outage(&mut archived, figures)
+    figures.compare_rounds(name, &tps[0][1..], &tps[1][1..], "tps")
 }
 
 /// Runs a shortened day with one snapshot, and then leaves the server idle.
@@ -163,14 +192,13 @@ fn day(archived: &mut ArchivedRig<'_>, figures: &mut Figures) -> Result<()> {
         "archive_idle_requests",
         archived.total("archive_requests_total")? - requests,
         "requests",
-    )?;
-    archived.rig.server.start()
+    )
 }
 
 /// Runs pgbench, and returns the highest age of durable WAL that was not archived.
 fn longest_lag(archived: &ArchivedRig<'_>, seconds: u32) -> Result<f64> {
     std::thread::scope(|scope| {
-        let load = scope.spawn(|| archived.tps(seconds));
+        let load = scope.spawn(|| pgbench(&archived.rig.server, CLIENTS, seconds));
         let (mut waiting, mut longest) = (Vec::<(Instant, f64)>::new(), 0.0_f64);
         while !load.is_finished() || !waiting.is_empty() {
             if !load.is_finished() {
@@ -191,30 +219,48 @@ fn longest_lag(archived: &ArchivedRig<'_>, seconds: u32) -> Result<f64> {
     })
 }
 
-/// Measures commits without the store, and then writes twice the log that the nodes may keep for it.
-fn outage(archived: &mut ArchivedRig<'_>, figures: &mut Figures) -> Result<()> {
-    let seconds = archived.bench.options.outage_seconds;
-    let limits = [
+/// Takes the store away, writes twice the log that the nodes may keep for it, and goes on with a light load. At the end of the
+/// outage, compares commits with those of a rig that has done the same without an archive.
+pub fn outage(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    let flags = [
         format!("--kept-log={KEPT_LOG_MB}000000"),
         "--log-retention-bytes=0".to_owned(),
     ];
-    archived.restart(&limits)?;
-    let off = archived.tps(seconds)?;
-    let folder = archived.start_archive(
-        "outage",
-        &[&limits[..], &["--archive-delay=1".to_owned()]].concat(),
-    )?;
-    std::fs::rename(&folder, folder.with_extension("away"))?;
-    figures.compare("archive_commits_in_outage", archived.tps(seconds)?, off, "tps")?;
     let filler = format!(
         "SELECT count(pg_logical_emit_message(true, '', repeat('x', 100000))) FROM generate_series(1, 20 * {KEPT_LOG_MB})"
     );
-    psql(&archived.rig.server, &filler)?;
-    std::thread::sleep(2 * SETTLE);
-    figures.compare(
-        "archive_log_in_outage",
-        archived.metric("log_size_bytes", f64::max)? / 1e6,
-        KEPT_LOG_MB.into(),
-        "MB, against kept_log",
-    )
+    with_pair(bench, |on, off| {
+        let folder = on.start_archive("outage", &flags)?;
+        off.restart(&flags)?;
+        let away = folder.with_extension("away");
+        std::fs::rename(&folder, &away)?;
+        let end = Instant::now() + Duration::from_secs(bench.options.outage_seconds.into());
+        let servers = [&on.rig.server, &off.rig.server];
+        for server in servers {
+            psql(server, &filler)?;
+        }
+        while Instant::now() < end {
+            for server in servers {
+                capture(pgbench_command(server, 1, 5).args(["--rate=20", &server.uri()]))?;
+            }
+        }
+        compare_commits("archive_commits_in_outage", [on, off], figures)?;
+        figures.compare(
+            "archive_memory_in_outage",
+            on.memory_mb()?,
+            off.memory_mb()?,
+            "MB",
+        )?;
+        std::thread::sleep(2 * SETTLE);
+        figures.compare(
+            "archive_log_in_outage",
+            on.metric("log_size_bytes", f64::max)? / 1e6,
+            KEPT_LOG_MB.into(),
+            "MB, against kept_log",
+        )?;
+        std::fs::rename(&away, &folder)?;
+        let back = Instant::now();
+        on.wait_until_archived()?;
+        figures.report("archive_catching_up", back.elapsed().as_secs_f64(), "s")
+    })
 }

@@ -3,13 +3,14 @@
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use deployment::Server;
 
 use super::figure::{Figures, quantile};
-use super::psql::{latencies_ms, pgbench_command, psql};
+use super::kernel::wait_until_quiet;
+use super::psql::{latencies_ms, number, pgbench_command, psql};
 use super::setup::Bench;
 use crate::report;
 
@@ -53,8 +54,14 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     ];
     for (name, load) in &loads {
         let mut latencies: [Vec<f64>; 2] = Default::default();
+        let mut speeds: [Vec<f64>; 2] = Default::default();
         for round in 1..=bench.options.rounds {
-            for (rig, latencies) in rigs.iter().zip(&mut latencies) {
+            for ((rig, latencies), speeds) in rigs.iter().zip(&mut latencies).zip(&mut speeds) {
+                // What the last load has left in the kernel's cache must not be written during this one.
+                rustix::fs::sync();
+                wait_until_quiet()?;
+                let logged_mb = || number(&rig.server, "SELECT (pg_current_wal_insert_lsn() - '0/0') / 1e6");
+                let (before, began) = (logged_mb()?, Instant::now());
                 latencies.extend(commits_beside(
                     &rig.server,
                     load,
@@ -62,10 +69,17 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
                     rig.root(),
                     bench.options.seconds,
                 )?);
+                speeds.push((logged_mb()? - before) / began.elapsed().as_secs_f64());
             }
             let [ours, plain] = latencies.each_ref().map(|latencies| mean(latencies));
             report::detail(&format!("{name}, up to round {round}: {ours:.1} / {plain:.1} ms"));
         }
+        figures.compare_rounds(
+            &format!("{name}_beside_commits"),
+            &speeds[0],
+            &speeds[1],
+            "MB of WAL/s",
+        )?;
         let [ours, plain] = &mut latencies;
         figures.compare(
             &format!("commit_beside_{name}_mean"),

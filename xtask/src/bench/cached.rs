@@ -3,7 +3,8 @@
 
 use anyhow::Result;
 
-use super::figure::{Figures, median};
+use super::figure::Figures;
+use super::kernel::wait_until_quiet;
 use super::psql::{psql, select_only};
 use super::setup::Bench;
 use crate::report;
@@ -31,6 +32,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         let mut tps: [Vec<f64>; 2] = Default::default();
         for round in 1..=bench.options.rounds {
             for (rig, tps) in rigs.iter().zip(&mut tps) {
+                wait_until_quiet()?;
                 tps.push(select_only(&rig.server, CLIENTS, bench.options.seconds)?.tps);
             }
             let last: Vec<String> = tps
@@ -39,8 +41,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
                 .collect();
             report::detail(&format!("{name}, round {round}: {} tps", last.join(" / ")));
         }
-        let [ours, plain] = tps.map(median);
-        figures.compare(name, ours, plain, "tps")?;
+        figures.compare_rounds(name, &tps[0], &tps[1], "tps")?;
     }
     Ok(())
 }

@@ -18,12 +18,12 @@ pub struct Comparison {
     rounds: u32,
 }
 
-/// Returns pg_quorum, `others`, and the baseline if there is one.
+/// Returns pg_quorum, those of `others` that are chosen, and the baseline if there is one.
 pub fn lineup(bench: &Bench<'_>, others: &[Peer]) -> Vec<Peer> {
     let baseline = bench.options.baseline.as_ref().map(|_| Peer::Baseline);
     [Peer::Quorum]
         .iter()
-        .chain(others)
+        .chain(others.iter().filter(|peer| bench.options.peers.contains(peer)))
         .copied()
         .chain(baseline)
         .collect()

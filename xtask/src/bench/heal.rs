@@ -1,11 +1,12 @@
 //! A node loses its directory: the time until six members vote again, the rate at which its pages are copied, and the commits
 //! beside the copy. Then the throughput with one dead and one slow node.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use deployment::NodeProcess;
 
 use super::figure::{Figures, median, quantile};
 use super::import::cluster_to_import;
@@ -39,18 +40,19 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         let disk_rate = local_copy_rate(&rig, &data)?;
         std::fs::remove_dir_all(&data)?;
         start_node(bench, &mut rig, 0, &[])?;
-        let [votes, healed] = std::thread::scope(|scope| {
+        let ([votes, healed], (megabytes, copying)) = std::thread::scope(|scope| {
             let watcher = scope.spawn(|| seconds_to_heal(&rig, old.trim()));
-            while !watcher.is_finished() {
+            let copy = scope.spawn(|| watch_copy(&rig.nodes[0]));
+            while !copy.is_finished() {
                 beside.extend(commits_of_a_second(&rig)?);
             }
-            watcher.join().expect("the watcher does not panic")
+            let healing = watcher.join().expect("the watcher does not panic")?;
+            anyhow::Ok((healing, copy.join().expect("the watcher does not panic")?))
         })?;
-        let megabytes = bytes_below(&data)? / 1e6;
         report::detail(&format!(
-            "round {round}: votes after {votes:.1} s, {megabytes:.0} MB after {healed:.1} s"
+            "round {round}: votes after {votes:.1} s, {megabytes:.0} MB copied in {copying:.1} s, healed after {healed:.1} s"
         ));
-        rounds.push([votes, megabytes / healed, disk_rate]);
+        rounds.push([votes, megabytes / copying, disk_rate]);
     }
     let [votes, rate, disk_rate] =
         std::array::from_fn(|kind| median(rounds.iter().map(|round| round[kind]).collect()));
@@ -106,6 +108,30 @@ fn seconds_to_heal(rig: &Rig, old: &str) -> Result<[f64; 2]> {
     let votes = began.elapsed().as_secs_f64();
     wait_for_zero(rig, UNHEALED)?;
     Ok([votes, began.elapsed().as_secs_f64()])
+}
+
+/// Waits for the copy that a node receives. Returns its megabytes and its seconds.
+fn watch_copy(node: &NodeProcess) -> Result<(f64, f64)> {
+    let deadline = Instant::now() + PATIENCE;
+    let pause = || {
+        ensure!(Instant::now() < deadline, "the pages are not copied");
+        std::thread::sleep(POLL / 10);
+        Ok(())
+    };
+    let is_receiving = |derived: &PathBuf| derived.join("incoming").exists();
+    let derived = loop {
+        let segments = node.segment_dirs().into_iter();
+        match segments.map(|segment| segment.join("derived")).find(is_receiving) {
+            Some(derived) => break derived,
+            None => pause()?,
+        }
+    };
+    let began = Instant::now();
+    while is_receiving(&derived) {
+        pause()?;
+    }
+    let seconds = began.elapsed().as_secs_f64();
+    Ok((bytes_below(&derived)? / 1e6, seconds))
 }
 
 fn wait_for_zero(rig: &Rig, query: &str) -> Result<()> {

@@ -51,7 +51,7 @@ use self::figure::Figures;
 use self::setup::Bench;
 use crate::{report, setup as machine};
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct BenchOptions {
     /// Run these benchmarks [default: the comparison with peers, from commit to steady]. See docs/performance.md.
     #[arg(value_parser = BENCHMARKS.map(|(name, _)| name))]
@@ -62,6 +62,9 @@ pub struct BenchOptions {
     /// Also compare with the earlier build whose quorumd, quorumctl and libpg_quorum.so are in this directory.
     #[arg(long, value_name = "DIR")]
     baseline: Option<PathBuf>,
+    /// Of a benchmark's usual peers, compare only with these.
+    #[arg(long, value_delimiter = ',', default_value = "stock,receivers,standbys")]
+    peers: Vec<peers::Peer>,
     /// Write a page with all figures and plots to this file.
     #[arg(long)]
     html: Option<PathBuf>,
@@ -102,7 +105,7 @@ pub struct BenchOptions {
     /// Shorten a day to this many seconds in the benchmark archive.
     #[arg(long, default_value_t = 120)]
     day_seconds: u32,
-    /// Keep the store away for this many seconds of load in the benchmark archive.
+    /// Keep the store away for this many seconds before measuring in the benchmark archive-outage.
     #[arg(long, default_value_t = 30)]
     outage_seconds: u32,
     /// Restore the WAL of this many seconds of pgbench in the benchmark restore.
@@ -134,7 +137,7 @@ type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 const QUICK: usize = 3;
 const USUAL: usize = 9;
 
-const BENCHMARKS: [(&str, Benchmark); 34] = [
+const BENCHMARKS: [(&str, Benchmark); 35] = [
     ("commit", commit::run),
     ("commit-tmpfs", commit::on_tmpfs),
     ("where", processor_time::of_a_transaction),
@@ -163,6 +166,7 @@ const BENCHMARKS: [(&str, Benchmark); 34] = [
     ("idle-volumes", idle_volumes::run),
     ("clone", clone::run),
     ("archive", archive::run),
+    ("archive-outage", archive::outage),
     ("restore", restore::run),
     ("lag", lag::run),
     ("replica-redo", replica_redo::run),

@@ -14,12 +14,14 @@ const COPIES: u16 = 6;
 /// Each peer has a port for its server, followed by one for each copy. They come after the ports of other benchmarks.
 const FIRST_PORT: u16 = 16;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Peer {
+    #[value(skip)]
     Quorum,
     Stock,
     Receivers,
     Standbys,
+    #[value(skip)]
     Baseline,
 }
 

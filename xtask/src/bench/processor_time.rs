@@ -54,7 +54,9 @@ pub fn of_a_transaction(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> 
             Ok(kinds.add(peer, after.since(&before, last - first)))
         })
     })?;
-    if let [ours, stock, _, baseline] = totals[..] {
+    let total = |wanted| Some(totals[comparison.rigs.iter().position(|(peer, _)| *peer == wanted)?]);
+    if let [Some(ours), Some(stock), Some(baseline)] = [Peer::Quorum, Peer::Stock, Peer::Baseline].map(total)
+    {
         figures.compare(
             "transaction_cpu_beyond_stock_against_baseline",
             ours - stock,

@@ -3,7 +3,8 @@
 use anyhow::{Context, Result};
 use deployment::Server;
 
-use super::figure::{Figures, median};
+use super::figure::Figures;
+use super::kernel::wait_until_quiet;
 use super::psql::{number, psql};
 use super::setup::{Bench, Rig};
 use crate::report;
@@ -29,14 +30,14 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             if rig.is_ours() {
                 psql(&rig.server, "SELECT quorum.drop_cache()")?;
             }
+            wait_until_quiet()?;
             speeds.push(megabytes / scan_seconds(&rig.server)?);
         }
         let last = speeds.iter().filter_map(|speeds| speeds.last());
         let last: Vec<String> = last.map(|speed| format!("{speed:.0}")).collect();
         report::detail(&format!("round {round}: {} MB/s", last.join(" / ")));
     }
-    let [ours_speed, plain_speed] = speeds.map(median);
-    figures.compare("scan_of_nothing_local", ours_speed, plain_speed, "MB/s")
+    figures.compare_rounds("scan_of_nothing_local", &speeds[0], &speeds[1], "MB/s")
 }
 
 /// Returns the execution time of a scan by one process, in seconds.
