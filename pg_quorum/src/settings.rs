@@ -30,6 +30,7 @@ static TOKEN_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::
 static SHUTDOWN_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(30);
 static REPLACE_AFTER_S: GucSetting<i32> = GucSetting::<i32>::new(600);
 static ATTACH_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(60);
+static MIN_BULK_RATE_MB: GucSetting<i32> = GucSetting::<i32>::new(4);
 static MAX_UNSHIPPED_MB: GucSetting<i32> = GucSetting::<i32>::new(256);
 static MAX_UNINDEXED_MB: GucSetting<i32> = GucSetting::<i32>::new(32);
 static STALE_READS_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(600);
@@ -209,6 +210,16 @@ pub fn define() {
         GucFlags::UNIT_MB,
     );
     GucRegistry::define_int_guc(
+        c"pg_quorum.min_bulk_rate",
+        c"The WAL per second down to which a bulk load is slowed while other sessions' commits are late.",
+        c"With a higher value, loads end sooner, and commits beside them take longer.",
+        &MIN_BULK_RATE_MB,
+        1,
+        i32::MAX,
+        GucContext::Suset,
+        GucFlags::UNIT_MB,
+    );
+    GucRegistry::define_int_guc(
         c"pg_quorum.max_unshipped_wal",
         c"How far the WAL may run ahead of the quorum before statements wait at their start.",
         c"At twice this distance plus wal_buffers, writing WAL waits, too.",
@@ -282,6 +293,11 @@ fn define_for_failovers() {
 
 pub fn takeover_cache_time() -> Duration {
     Duration::from_millis(TAKEOVER_CACHE_TIME_MS.get().unsigned_abs().into())
+}
+
+/// Returns bytes of WAL per second.
+pub fn min_bulk_rate() -> u64 {
+    u64::from(MIN_BULK_RATE_MB.get().unsigned_abs()) << 20
 }
 
 pub fn lease() -> Duration {

@@ -65,6 +65,15 @@ impl WalLayout {
         }
     }
 
+    /// Returns where the log ends when it has `bytes` outside page headers (`XLogBytePosToEndRecPtr`, 15.18).
+    pub fn end_of_usable_bytes(self, bytes: u64) -> Lsn {
+        let usable = self.usable_segment_bytes();
+        let segment = Lsn(bytes / usable * u64::from(self.segment_bytes));
+        let rest = bytes % usable + (LONG_PAGE_HEADER_BYTES - SHORT_PAGE_HEADER_BYTES);
+        let page = segment + rest / USABLE_PAGE_BYTES * WAL_PAGE_BYTES;
+        self.end_of_records_below(page + SHORT_PAGE_HEADER_BYTES + rest % USABLE_PAGE_BYTES)
+    }
+
     /// Returns the exclusive end of the record at `start`, whose first bytes (at least the header) are in `record`.
     ///
     /// # Errors
@@ -193,6 +202,14 @@ mod tests {
 
     fn end(start: u64, length: u32) -> Result<Lsn, WalError> {
         LAYOUT.record_end(Lsn(start), &record(length, Rmgr::Heap, 0))
+    }
+
+    #[test]
+    fn usable_bytes_end_where_one_record_of_that_length_would() {
+        assert_eq!(LAYOUT.end_of_usable_bytes(0), Lsn(0));
+        for bytes in (24..3 << 20).step_by(8) {
+            assert_eq!(LAYOUT.end_of_usable_bytes(bytes.into()), end(40, bytes).unwrap());
+        }
     }
 
     #[test]

@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
 
 use pgrx::{pg_guard, pg_sys};
 
-use crate::link::log_limits;
-use crate::pg::{interrupts, report, session_signal, version};
+use crate::link::{bulk_pace, log_limits};
+use crate::pg::{interrupts, report, session_signal, version, wal};
 use crate::shared;
 
 /// Bytes of WAL that a session may write between two checks, so that sessions that write little are hardly ever held
@@ -88,7 +88,10 @@ extern "C" fn on_signal(_signal: c_int) {
 
 /// Requests a check if one is due. Called where a session is likely to have written WAL.
 pub fn check_soon() {
-    if has_written_much() && shared::try_state().is_some_and(log_limits::is_exceeded) {
+    if has_written_much()
+        && shared::try_state()
+            .is_some_and(|shared| log_limits::is_exceeded(shared) || bulk_pace::is_rest_due(shared))
+    {
         request_check();
     }
 }
@@ -118,8 +121,9 @@ unsafe extern "C-unwind" fn at_interrupt(_argument: *mut c_void) {
     {
         IS_HELD.store(true, Ordering::Relaxed);
         log_limits::wait_at_interrupt(shared, goes_on_without_quorum());
+        bulk_pace::rest(shared, unchecked_bytes());
         if !interrupts::is_pending() {
-            CHECKED_BYTES.store(written_bytes(), Ordering::Relaxed);
+            CHECKED_BYTES.store(wal::bytes_of_this_process(), Ordering::Relaxed);
         }
         IS_HELD.store(false, Ordering::Relaxed);
     }
@@ -127,14 +131,11 @@ unsafe extern "C-unwind" fn at_interrupt(_argument: *mut c_void) {
 
 /// Whether this process has written enough for another check, and is not already being held back.
 fn has_written_much() -> bool {
-    !IS_HELD.load(Ordering::Relaxed)
-        && written_bytes().saturating_sub(CHECKED_BYTES.load(Ordering::Relaxed)) >= UNCHECKED_BYTES
+    !IS_HELD.load(Ordering::Relaxed) && unchecked_bytes() >= UNCHECKED_BYTES
 }
 
-/// Bytes of WAL that this process has written since it started.
-fn written_bytes() -> u64 {
-    // SAFETY: a plain counter of this process.
-    unsafe { (&raw const pg_sys::pgWalUsage.wal_bytes).read_volatile() }
+fn unchecked_bytes() -> u64 {
+    wal::bytes_of_this_process().saturating_sub(CHECKED_BYTES.load(Ordering::Relaxed))
 }
 
 /// Two kinds of sessions do not wait for a lost quorum: those without a transaction id, which read, and write only what they

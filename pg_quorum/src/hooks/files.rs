@@ -2,7 +2,8 @@
 //! `pread` and `fopen`.
 //!
 //! - Functions that write or create files make room when the disk is full ([`super::full_disk`]).
-//! - A `pwrite` from the WAL buffers always comes from `XLogWrite` (`xlog.c` 15.18). It wakes the link worker.
+//! - A `pwrite` from the WAL buffers always comes from `XLogWrite` (`xlog.c` 15.18). The link worker is woken for it
+//!   ([`super::wakeup`]).
 //! - `fdatasync` of a WAL segment comes from `issue_xlog_fsync`. It does nothing, because the local log is a cache.
 //!   Once the link worker has exited, it ships the log.
 //! - `fsync` does nothing in `mdimmedsync`, because a relation's file is a cache. All other calls are real.
@@ -18,7 +19,6 @@ use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use libc::{off_t, size_t, ssize_t};
@@ -28,11 +28,11 @@ use pgrx::pg_sys;
 use types::Lsn;
 
 use super::full_disk::{self, errno, set_errno};
-use super::{backpressure, databases, sparse_copy, wal_files, wal_sender, xact};
+use super::{backpressure, databases, sparse_copy, wakeup, wal_files, wal_sender, xact};
 use crate::link::log_limits;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
-use crate::pg::{interrupts, report, server, wait_event, wal};
+use crate::pg::{interrupts, report, server, wait_event, wal, wal_buffers};
 use crate::shared::{self, LogWait, SharedState};
 
 type Pwrite = unsafe extern "C-unwind" fn(c_int, *const c_void, size_t, off_t) -> ssize_t;
@@ -55,10 +55,6 @@ struct Originals {
 }
 
 static ORIGINALS: OnceLock<Originals> = OnceLock::new();
-
-/// The runtime addresses of the WAL buffers and of the struct before them, "XLOG Ctl".
-static WAL_BUFFERS_START: AtomicUsize = AtomicUsize::new(0);
-static WAL_BUFFERS_END: AtomicUsize = AtomicUsize::new(0);
 
 /// How long a reader of WAL waits before it flushes the rest of the record that it is waiting for.
 const FLUSH_AFTER: Duration = Duration::from_millis(100);
@@ -109,34 +105,6 @@ fn originals() -> &'static Originals {
     ORIGINALS.get().expect("the import slots were found")
 }
 
-/// Finds the address range of the WAL buffers. Called in `shmem_startup_hook`.
-pub fn learn_wal_buffers() {
-    let mut found = false;
-    // SAFETY: XLOGShmemInit has already created the struct with this name and size, so it is only looked up.
-    let (start, bytes) = unsafe {
-        let bytes = pg_sys::XLOGShmemSize();
-        (
-            pg_sys::ShmemInitStruct(c"XLOG Ctl".as_ptr(), bytes, &raw mut found),
-            bytes,
-        )
-    };
-    if !found {
-        report::fatal(
-            PgSqlErrorCode::ERRCODE_INTERNAL_ERROR,
-            "pg_quorum could not find the WAL buffers in shared memory",
-            |report| report,
-        );
-    }
-    WAL_BUFFERS_START.store(start as usize, Ordering::Relaxed);
-    WAL_BUFFERS_END.store(start as usize + bytes, Ordering::Relaxed);
-}
-
-fn is_in_wal_buffers(address: usize) -> bool {
-    let start = WAL_BUFFERS_START.load(Ordering::Relaxed);
-    let end = WAL_BUFFERS_END.load(Ordering::Relaxed);
-    (start..end).contains(&address)
-}
-
 #[pg_guard]
 unsafe extern "C-unwind" fn pwrite(
     fd: c_int,
@@ -153,12 +121,12 @@ unsafe extern "C-unwind" fn pwrite(
             offset + done.cast_signed() as off_t,
         )
     });
-    if is_in_wal_buffers(buffer as usize)
+    if wal_buffers::contain(buffer as usize)
         && written > 0
         && let Some(shared) = shared::try_state()
     {
         let errno = errno();
-        shared.wake_wal();
+        wakeup::after_wal_write(shared, bytes);
         backpressure::check_soon(); // the buffers are full, maybe of this process's records
         if let Some(segment_start) = wal_files::segment_start(fd) {
             let end = segment_start + offset.cast_unsigned() + written.cast_unsigned() as u64;

@@ -22,6 +22,7 @@ mod statements;
 mod subscriptions;
 pub mod upstream;
 mod utility;
+mod wakeup;
 mod wal_files;
 mod wal_sender;
 mod workers;
@@ -118,6 +119,7 @@ fn find() -> Result<Vec<Patch>, ElfError> {
     patches.extend(postmaster_death::find(&program)?);
     patches.extend(libraries::find(&program)?);
     patches.extend(xact::find(&program)?);
+    patches.extend(wakeup::find(&program)?);
     patches.extend(answers::find()?);
     patches.extend(promotion::find(&program)?);
     patches.extend(redo::find());
@@ -169,7 +171,7 @@ fn prepare_and_attach() {
     create_wakeups();
     open_presence();
     check_holes();
-    files::learn_wal_buffers();
+    crate::pg::wal_buffers::find();
     backpressure::prepare();
     explain_held_once();
     let occasion = match SWAPPED.get() {

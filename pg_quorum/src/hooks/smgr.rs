@@ -94,7 +94,7 @@ unsafe fn write_page(target: Target, block: BlockNumber, buffer: *const Page) {
     if is_replica() {
         return replica::note_written(target.fork, block, page);
     }
-    let written = Written::judge(target.fork.fork, page, transactions::oldest_running_xid);
+    let written = Written::judge(target.fork.fork, page, transactions::recent_oldest_running_xid);
     target.write_held(block, |held| {
         let before = stamp(target.fork, buffer);
         // SAFETY: guaranteed by the caller.
@@ -148,7 +148,7 @@ pub fn add_blocks(
         return lengthen(target.fork, target.nblocks()..blocks.end);
     }
     mark_jumped_over(target, blocks.start);
-    let written = Written::judge(target.fork.fork, page, transactions::oldest_running_xid);
+    let written = Written::judge(target.fork.fork, page, transactions::recent_oldest_running_xid);
     let stamp = Stamp::of_page(target.fork.fork, page);
     for part in split_by_chunk(blocks.clone()) {
         target.write_held(part.start, |held| {

@@ -25,6 +25,7 @@ use pgrx::pg_guard;
 use pgrx::pg_sys::{self, SyncCommitLevel, XactEvent};
 
 use super::{databases, sorted_builds};
+use crate::link::bulk_pace;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
 use crate::pg::{interrupts, version};
@@ -123,12 +124,14 @@ unsafe extern "C-unwind" fn at_transaction_event(event: XactEvent::Type, _argume
             wait_if_window_was_missed();
             count_wait();
             close_window();
+            bulk_pace::end_transaction();
             reads::end_transaction();
             databases::after_commit();
             sorted_builds::after_commit();
         }
         XactEvent::XACT_EVENT_ABORT => {
             close_window();
+            bulk_pace::end_transaction();
             reads::end_transaction();
             databases::after_abort();
             sorted_builds::after_abort();
@@ -375,9 +378,16 @@ mod unguarded {
     }
 }
 
+/// Whether this process is ending a transaction, and waits for the quorum after its flush.
+pub fn is_about_to_wait() -> bool {
+    // SAFETY: a plain variable of this process.
+    let level = unsafe { pg_sys::synchronous_commit };
+    IN_WINDOW.load(Ordering::Relaxed) && level.cast_unsigned() != SyncCommitLevel::SYNCHRONOUS_COMMIT_OFF
+}
+
 /// Whether this process is in the synchronous-replication queue. It may be there outside the window, as apply workers
 /// are when they end a prepared transaction.
-fn is_waiting() -> bool {
+pub fn is_waiting() -> bool {
     // SAFETY: reads this process's own entry in shared memory, once it has one.
     unsafe { !pg_sys::MyProc.is_null() && (*pg_sys::MyProc).syncRepState == SYNC_REP_WAITING }
 }

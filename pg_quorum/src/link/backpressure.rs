@@ -6,12 +6,14 @@ use types::Lsn;
 
 use super::log_limits;
 use crate::pg::session_signal;
-use crate::shared::SharedState;
+use crate::shared::{self, SharedState};
 
 /// How much longer a commit may take while another session loads data than it takes alone.
 const QUEUE_TIME: Duration = Duration::from_millis(3);
 /// How many bytes to allow at any speed. With less, the nodes would need a sync for each small message.
 const LEAST_BYTES: u64 = 128 << 10;
+/// Commits are late if they take more than this many times as long as the fastest batch.
+const LATE_FACTOR: u32 = 2;
 /// How often to keep the queue short for one period, to measure how long WAL takes when nothing is ahead of it.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// How often to measure the speed.
@@ -120,6 +122,12 @@ impl Backpressure {
     /// Notes how long after its hand-over a batch has become durable.
     pub fn note_latency(&mut self, latency: Duration) {
         self.latency.note(latency);
+    }
+
+    /// Notes the latency of a batch for which commits have waited.
+    pub fn note_commits(&self, state: &SharedState, latency: Duration) {
+        let lateness = latency.saturating_sub(self.latency.least() * LATE_FACTOR);
+        shared::add(&state.counters.commit_lateness_us, lateness.as_micros() as u64);
     }
 
     /// Publishes the allowance, and signals the sessions if the queue is longer.

@@ -3,6 +3,8 @@
 mod archive_watch;
 mod backends_rounds;
 mod backpressure;
+pub mod bulk_pace;
+mod commit_delay;
 mod epoch_check;
 mod local_wal;
 pub mod log_limits;

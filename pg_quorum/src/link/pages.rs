@@ -24,6 +24,8 @@ const REPLICA_PAUSE: Duration = Duration::from_millis(10);
 /// How long to look for the answer to a request and for more requests before sleeping: about as long as they take to
 /// come. Waking the thread twice for each page takes a quarter of a page's time.
 const STAYS_AWAKE: Duration = Duration::from_micros(200);
+/// If requests are further apart than this, as with distant nodes, staying awake would only waste the core.
+const REQUESTS_APART: Duration = Duration::from_micros(300);
 /// If it takes this long to get the core back after a yield, others need it, and the thread sleeps instead.
 const OTHERS_RUN: Duration = Duration::from_micros(100);
 /// How often to publish the status, and to look at the slots in case a wake-up was lost.
@@ -62,10 +64,13 @@ pub fn serve(
             has_begun
         };
         let mut published = Instant::now();
-        let mut awake_until = published;
+        let (mut awake_until, mut last_request) = (published, published);
         loop {
             if begin_requests(&reader) {
-                awake_until = Instant::now() + STAYS_AWAKE;
+                let now = Instant::now();
+                if now - std::mem::replace(&mut last_request, now) < REQUESTS_APART {
+                    awake_until = now + STAYS_AWAKE;
+                }
             }
             if published.elapsed() >= TICK {
                 published = Instant::now();

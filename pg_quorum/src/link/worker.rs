@@ -17,6 +17,7 @@ use types::Lsn;
 use super::LinkSettings;
 use super::backends_rounds::BackendsRounds;
 use super::backpressure::Backpressure;
+use super::commit_delay::CommitDelay;
 use super::local_wal::{LocalWal, LocalWalReader};
 use super::lost_writes::{self, LostWrites};
 use super::quorum_watch::{QuorumWatch, Undurable};
@@ -28,8 +29,8 @@ use super::succession::lease::LeaseKeeper;
 use super::zone_watch::ZoneWatch;
 use crate::attach::Layout;
 use crate::pg::eventfd::{self, EventFd};
-use crate::pg::{server, syncrep, worker};
-use crate::shared::{self, SharedState};
+use crate::pg::{server, syncrep, wal, worker};
+use crate::shared::{self, SharedState, WorkerSleep};
 
 /// About how many bytes of records to put into one batch.
 const BATCH_BYTES: usize = 512 << 10;
@@ -80,6 +81,7 @@ pub struct Worker {
     zone_watch: ZoneWatch,
     backends_rounds: BackendsRounds,
     backpressure: Backpressure,
+    commit_delay: CommitDelay,
     read_points: Arc<ReadPoints>,
     lost_writes: LostWrites,
     /// Batches that are not durable yet.
@@ -87,7 +89,11 @@ pub struct Worker {
     /// When WAL last became durable.
     durable_at: Instant,
     writes_seen: u64,
+    /// The write position at the last look.
+    written_seen: Lsn,
     hot_until: Instant,
+    /// Whether the VDL has advanced since the start.
+    has_advanced: bool,
     last_tick: Instant,
     last_status: Instant,
     stop_deadline: Option<Instant>,
@@ -166,12 +172,15 @@ impl Worker {
             quorum_watch: QuorumWatch::new(now),
             backends_rounds: BackendsRounds::default(),
             backpressure: Backpressure::new(state, start, now),
+            commit_delay: CommitDelay::default(),
             read_points,
             lost_writes,
             in_flight: VecDeque::new(),
             durable_at: now,
             writes_seen: 0,
+            written_seen: start,
             hot_until: now,
+            has_advanced: false,
             last_tick: now,
             // The first tick publishes the first status.
             last_status: now.checked_sub(STATUS_EVERY).unwrap_or(now),
@@ -189,7 +198,8 @@ impl Worker {
             worker::reload_configuration_if_asked();
             self.state.publish_indexed(self.appender.indexed());
             self.take_durability();
-            let has_shipped = !self.is_gathering() && self.ship_written()?;
+            let is_news = self.note_writes();
+            let has_shipped = !self.is_gathering() && self.ship_written(is_news)?;
             if let Some(fenced) = self.take_renewal()? {
                 return Ok(End::Fenced(fenced));
             }
@@ -233,15 +243,33 @@ impl Worker {
         }) && !worker::stop_requested()
     }
 
-    /// Ships one batch of what has been written. Returns false if there is none.
-    fn ship_written(&mut self) -> anyhow::Result<bool> {
+    /// Returns whether a write has been announced whose position may not be published yet.
+    fn note_writes(&mut self) -> bool {
         let writes = self.state.wal_writes();
         let is_news = writes != self.writes_seen;
         if is_news {
             self.writes_seen = writes;
             self.hot_until = Instant::now() + WRITE_GRACE;
         }
-        let mut batch = self.reader.next_batch(server::written_lsn(), BATCH_BYTES)?;
+        is_news
+    }
+
+    /// Ships one batch of what has been written. Returns false if there is none.
+    fn ship_written(&mut self, is_news: bool) -> anyhow::Result<bool> {
+        self.written_seen = server::written_lsn();
+        let waiting_bytes = self.written_seen.bytes_since(self.reader.end());
+        if (1..self.settings.limits.pipelined_bytes as u64).contains(&waiting_bytes)
+            && let Some(expected) = self.commit_delay.take(Instant::now())
+        {
+            // This blocks the runtime, whose timers are too coarse.
+            let have_arrived = self
+                .state
+                .commit_arrivals
+                .wait_for(expected.count, expected.until);
+            self.commit_delay.on_waited(have_arrived);
+            self.written_seen = server::written_lsn();
+        }
+        let mut batch = self.reader.next_batch(self.written_seen, BATCH_BYTES)?;
         if batch.is_none() && is_news && self.spin() {
             batch = self.reader.next_batch(server::written_lsn(), BATCH_BYTES)?;
         }
@@ -272,10 +300,20 @@ impl Worker {
         }
         let vdl = self.durability.borrow_and_update().vdl;
         if vdl > self.state.vdl() {
+            // Who has committed must not find all segments still connecting.
+            if !std::mem::replace(&mut self.has_advanced, true) {
+                self.publish_status();
+            }
             self.state.publish_vdl(vdl);
-            syncrep::release_waiters(vdl);
+            let arrivals = self.state.commit_arrivals.count();
+            let sessions = syncrep::release_waiters(vdl) as u32;
             let now = Instant::now();
             self.durable_at = now;
+            if let Some(batch) = self.in_flight.front().filter(|_| sessions > 0) {
+                let latency = now.saturating_duration_since(batch.since);
+                self.commit_delay.on_released(arrivals, sessions, latency, now);
+                self.backpressure.note_commits(self.state, latency);
+            }
             while let Some(batch) = self.in_flight.front()
                 && batch.end <= vdl
             {
@@ -345,6 +383,7 @@ impl Worker {
         if now.saturating_duration_since(self.last_status) >= STATUS_EVERY {
             self.last_status = now;
             self.lost_writes.look();
+            wal::check_inserted_end();
             self.publish_status();
         }
         self.backends_rounds.look(self.state);
@@ -416,15 +455,22 @@ impl Worker {
 
     async fn sleep(&mut self, now: Instant) -> anyhow::Result<()> {
         let is_hot = now < self.hot_until;
-        // Writes need not wake a worker that waits for an acknowledgement.
         let is_gathering = self.is_gathering();
-        self.state.set_worker_sleeps(!is_gathering);
-        if !is_gathering && self.state.wal_writes() != self.writes_seen {
-            self.state.set_worker_sleeps(false);
+        self.state.set_worker_sleep(match is_gathering {
+            true => WorkerSleep::Gathering,
+            false => WorkerSleep::Idle,
+        });
+        if self.state.wal_writes() != self.writes_seen
+            || !is_gathering && server::written_lsn() != self.written_seen
+        {
+            self.state.set_worker_sleep(WorkerSleep::Awake);
+            tokio::task::yield_now().await;
             return Ok(());
         }
-        let longest = if is_hot || is_gathering {
+        let longest = if is_hot {
             Duration::from_millis(1)
+        } else if is_gathering {
+            LONGEST_GATHERING / 2
         } else if self.handover.is_some() {
             handover::POLL
         } else if self.state.unindexed_bytes() > crate::settings::max_unindexed_bytes() / 2 {
@@ -445,7 +491,7 @@ impl Worker {
             () = renewal::ended(&mut self.renewal) => {}
             () = tokio::time::sleep(longest) => {}
         }
-        self.state.set_worker_sleeps(false);
+        self.state.set_worker_sleep(WorkerSleep::Awake);
         Ok(())
     }
 

@@ -38,6 +38,7 @@ pub mod syncrep;
 pub mod transactions;
 pub mod wait_event;
 pub mod wal;
+pub mod wal_buffers;
 pub mod worker;
 
 #[cfg(any(feature = "pg17", feature = "pg18"))]

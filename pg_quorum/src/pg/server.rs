@@ -178,3 +178,8 @@ pub fn restart_processes() -> ! {
 pub fn catalog_version() -> u32 {
     pg_sys::CATALOG_VERSION_NO
 }
+
+pub fn is_autovacuum_worker() -> bool {
+    // SAFETY: a plain variable of this process.
+    unsafe { pg_sys::MyBackendType == pg_sys::BackendType::B_AUTOVAC_WORKER }
+}

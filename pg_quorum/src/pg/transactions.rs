@@ -1,8 +1,12 @@
 //! The transactions that run in the server's processes, with and without a transaction ID.
 
+use std::cell::Cell;
+use std::sync::atomic::{Ordering, fence};
+
 use pgrx::pg_sys;
 
-use super::version;
+use super::{clock, version};
+use crate::cache::Tick;
 
 /// A transaction of a backend, with or without a transaction ID, as seen from outside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +40,29 @@ pub fn oldest_running_xid() -> u64 {
         .filter(|age| *age < 1 << 31)
         .max();
     next - oldest.unwrap_or(0).min(next)
+}
+
+/// A lower bound of [`oldest_running_xid`] that is at most a tick old, so that not every written page has to look at all processes.
+pub fn recent_oldest_running_xid() -> u64 {
+    thread_local! {
+        static RECENT: Cell<Option<(Tick, u64)>> = const { Cell::new(None) };
+    }
+    let now = clock::tick();
+    if let Some((_, xid)) = RECENT.get().filter(|(at, _)| *at == now) {
+        return xid;
+    }
+    // The last ID that was counted may not be in its PGPROC yet. All earlier ones are, because of `XidGenLock`.
+    let next = next_xid();
+    let first_normal = pg_sys::FirstNormalTransactionId.into_inner();
+    let skipped = if next as u32 == first_normal {
+        first_normal
+    } else {
+        0
+    };
+    fence(Ordering::Acquire);
+    let xid = oldest_running_xid().min(next.saturating_sub(1 + u64::from(skipped)));
+    RECENT.set(Some((now, xid)));
+    xid
 }
 
 /// The transactions that run in backends, including vacuums.

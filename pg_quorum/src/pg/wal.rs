@@ -5,19 +5,35 @@ use std::time::{Duration, Instant};
 use pgrx::pg_sys;
 use types::Lsn;
 
-use super::{config, interrupts, server};
+use super::{config, interrupts, server, wal_buffers};
 use crate::shared::{self, LogWait};
 
 /// How often a wait processes all interrupts of its session.
 const INTERRUPT_PERIOD: Duration = Duration::from_millis(500);
 
-/// The end of the last record that has been or is being inserted. This is what `GetXLogInsertEndRecPtr` returns, but
-/// releases before 15.18 do not have that function. So this takes the position of `GetXLogInsertRecPtr`, without the
-/// header of a page that has not been started.
+/// The end of the last record that has been or is being inserted. Takes no lock, because every written page needs it.
 pub fn inserted_end() -> Lsn {
+    config::wal_layout().end_of_usable_bytes(wal_buffers::reserved_bytes())
+}
+
+/// Checks [`inserted_end`] against the server's own function. No header describes the struct that it reads.
+///
+/// # Panics
+/// If they disagree.
+pub fn check_inserted_end() {
+    let before = inserted_end();
     // SAFETY: reads shared memory under a spinlock; raises nothing.
-    let position = unsafe { pg_sys::GetXLogInsertRecPtr() };
-    config::wal_layout().end_of_records_below(Lsn(position))
+    let position = Lsn(unsafe { pg_sys::GetXLogInsertRecPtr() });
+    assert!(
+        (before..=inserted_end()).contains(&config::wal_layout().end_of_records_below(position)),
+        "this release of PostgreSQL keeps the WAL's insert position in an unknown place"
+    );
+}
+
+/// Bytes of WAL that this process has written since it started.
+pub fn bytes_of_this_process() -> u64 {
+    // SAFETY: a plain counter of this process.
+    unsafe { (&raw const pg_sys::pgWalUsage.wal_bytes).read_volatile() }
 }
 
 /// Flushes all WAL that has been inserted so far. Does nothing during recovery.

@@ -105,6 +105,8 @@ pub struct Counters {
     /// Misses whose page was already on its way.
     pub misses_in_flight: AtomicU64,
     pub commit_waits: AtomicU64,
+    /// By how much all batches with commits together have taken longer than they may beside a bulk load.
+    pub commit_lateness_us: AtomicU64,
     /// Writes that waited because the segments' index was too far behind.
     pub index_waits: AtomicU64,
     /// Pages of free space maps that were logged, and how often a round has logged all that had been written.

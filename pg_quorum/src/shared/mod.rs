@@ -4,6 +4,7 @@
 //! process that dies at any point leaves nothing that another one would wait for. Backends wake the link worker through
 //! two eventfds and sleep on futex words.
 
+mod commit_arrivals;
 mod counters;
 mod free_space;
 mod page_slots;
@@ -14,7 +15,7 @@ mod succession;
 mod text;
 mod wake;
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence};
 use std::time::{Duration, Instant};
 
 use types::Lsn;
@@ -24,6 +25,7 @@ use crate::pg::wait_event::WaitEvent;
 use crate::pg::worker::WorkerLatch;
 use crate::pg::{futex, postmaster_death, shmem};
 
+pub use commit_arrivals::CommitArrivals;
 pub use counters::{Counters, Histogram, add};
 pub use free_space::FreeSpaceWorker;
 pub use page_slots::{Asked, FetchError, MAX_BLOCKS_PER_REQUEST, Page, PageSlots, SlotRequest, Ticket};
@@ -53,6 +55,16 @@ pub enum LinkState {
     Fenced = 3,
 }
 
+/// What the link worker's main thread has to be woken for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u32)]
+pub enum WorkerSleep {
+    Awake = 0,
+    /// It waits for an acknowledgement, and ships the next commits then. Only other writes wake it.
+    Gathering = 1,
+    Idle = 2,
+}
+
 /// The block in shared memory. All zeros is its initial state.
 #[derive(Debug)]
 #[repr(C, align(64))]
@@ -69,11 +81,12 @@ pub struct SharedState {
     quorum_lost: AtomicBool,
     quorum_silent: AtomicBool,
     quorum_silent_since: AtomicU32,
-    worker_sleeps: AtomicBool,
+    worker_sleep: AtomicU32,
     page_thread_sleeps: AtomicBool,
     stopping: AtomicBool,
     last_records_promised: AtomicBool,
     wal_writes: AtomicU64,
+    pub commit_arrivals: CommitArrivals,
     read_floor: AtomicU64,
     backends_rounds: AtomicU64,
     disk_limit_pages: AtomicU64,
@@ -323,9 +336,23 @@ impl SharedState {
 
     /// Called after a write to a WAL segment. Costs one atomic add, and a system call only if the link worker sleeps.
     /// It must not do more, because the caller has PostgreSQL's WAL write lock.
-    pub fn wake_wal(&self) {
+    pub fn wake_for_write(&self) {
         self.wal_writes.fetch_add(1, Ordering::SeqCst);
-        if self.worker_sleeps.swap(false, Ordering::SeqCst)
+        self.wake_worker_from(WorkerSleep::Gathering);
+    }
+
+    /// Called when a commit's WAL has been written, and the write position says so.
+    pub fn wake_for_commit(&self) {
+        self.commit_arrivals.add();
+        self.wake_worker_from(WorkerSleep::Idle);
+    }
+
+    fn wake_worker_from(&self, lightest: WorkerSleep) {
+        let wake = |sleep| (sleep >= lightest as u32).then_some(WorkerSleep::Awake as u32);
+        if self
+            .worker_sleep
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, wake)
+            .is_ok()
             && let Some(event) = wal_wakeup()
         {
             event.signal();
@@ -347,15 +374,16 @@ impl SharedState {
         self.page_thread_sleeps.store(true, Ordering::SeqCst);
     }
 
-    /// Returns how many writes to WAL segments there have been.
+    /// Returns how often [`Self::wake_for_write`] has been called.
     pub fn wal_writes(&self) -> u64 {
         self.wal_writes.load(Ordering::SeqCst)
     }
 
     /// Notes that the link worker is about to sleep, so that the next write wakes it through the eventfd. The worker
-    /// looks at `wal_writes` again after this call.
-    pub fn set_worker_sleeps(&self, sleeps: bool) {
-        self.worker_sleeps.store(sleeps, Ordering::SeqCst);
+    /// looks at `wal_writes` and the write position again after this call.
+    pub fn set_worker_sleep(&self, sleep: WorkerSleep) {
+        self.worker_sleep.store(sleep as u32, Ordering::SeqCst);
+        fence(Ordering::SeqCst);
     }
 
     /// Notes that the link worker has looked for whole records after `shipped_to` and found none.

@@ -1,0 +1,84 @@
+//! How a bulk load gives way to the commits of other sessions.
+//!
+//! A short queue bounds the delay of one commit, but a load that keeps it filled delays every commit. So a load rests after each
+//! piece of WAL, in proportion to how late commits have been meanwhile ([`super::backpressure`]). It does not rest if nobody
+//! commits, or if the nodes have room for both.
+
+use std::cell::Cell;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::pg::wait_event::WaitEvent;
+use crate::pg::{interrupts, server, wal};
+use crate::settings;
+use crate::shared::SharedState;
+
+/// A transaction is a bulk load from this many bytes of WAL on.
+const BULK_BYTES: u64 = 4 << 20;
+/// How many times as long a load rests as commits were late.
+const REST_FACTOR: u32 = 4;
+/// The longest rest, and so the longest that a cancel has to wait.
+const LONGEST_REST: Duration = Duration::from_millis(50);
+
+thread_local! {
+    /// Bytes of WAL that this process had written when its last transaction ended.
+    static EARLIER_BYTES: Cell<u64> = const { Cell::new(0) };
+    /// The value of [`lateness`] when this load's last piece ended.
+    static EARLIER_LATENESS: Cell<Option<Duration>> = const { Cell::new(None) };
+}
+
+/// Autovacuum has a pace of its own, and must keep up with the commits.
+fn is_bulk_load() -> bool {
+    wal::bytes_of_this_process().saturating_sub(EARLIER_BYTES.get()) >= BULK_BYTES
+        && !server::is_autovacuum_worker()
+}
+
+fn lateness(shared: &SharedState) -> Duration {
+    Duration::from_micros(shared.counters.commit_lateness_us.load(Ordering::Relaxed))
+}
+
+pub fn end_transaction() {
+    EARLIER_BYTES.set(wal::bytes_of_this_process());
+    EARLIER_LATENESS.set(None);
+}
+
+/// Whether this is a bulk load, and commits may have been late since its last piece.
+pub fn is_rest_due(shared: &SharedState) -> bool {
+    is_bulk_load() && EARLIER_LATENESS.get() != Some(lateness(shared))
+}
+
+/// Ends a piece of `bytes`. Called where no lightweight lock is held.
+pub fn rest(shared: &SharedState, bytes: u64) {
+    let now = lateness(shared);
+    if is_bulk_load()
+        && !interrupts::is_pending()
+        && let Some(earlier) = EARLIER_LATENESS.replace(Some(now))
+    {
+        let _waiting = WaitEvent::SyncRep.begin();
+        std::thread::sleep(rest_time(
+            now.saturating_sub(earlier),
+            bytes,
+            settings::min_bulk_rate(),
+        ));
+    }
+}
+
+fn rest_time(lateness: Duration, bytes: u64, least_bytes_per_second: u64) -> Duration {
+    let at_least_rate = Duration::from_secs_f64(bytes as f64 / least_bytes_per_second as f64);
+    (lateness * REST_FACTOR).min(at_least_rate).min(LONGEST_REST)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn a_load_rests_only_for_late_commits_and_never_starves() {
+        assert_eq!(rest_time(Duration::ZERO, 20, 1000), Duration::ZERO);
+        assert_eq!(rest_time(MS, 20, 1000), REST_FACTOR * MS);
+        assert_eq!(rest_time(900 * MS, 20, 1000), 20 * MS);
+        assert_eq!(rest_time(900 * MS, 9000, 1000), LONGEST_REST);
+    }
+}
