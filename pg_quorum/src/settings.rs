@@ -266,7 +266,7 @@ fn define_for_failovers() {
     GucRegistry::define_int_guc(
         c"pg_quorum.takeover_cache_time",
         c"How long a replica that becomes the writer may take to move its shared buffers to the local page cache.",
-        c"The most used pages come first. With 0, the new writer begins with an empty cache.",
+        c"The most used pages come first. With 0, the new writer keeps only the pages that are already there.",
         &TAKEOVER_CACHE_TIME_MS,
         0,
         5000,

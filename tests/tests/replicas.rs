@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use deployment::{Server, Settings, ShutdownMode, Signal};
 use pg_quorum_tests::cluster::{Cluster, Plan};
-use pg_quorum_tests::replica::{catch_up, content, counter};
+use pg_quorum_tests::replica::{catch_up, content, counter, wait_until};
 use pg_quorum_tests::{sql, wait_for};
 use postgres::{Client, NoTls};
 
@@ -128,6 +128,83 @@ fn a_replica_shows_what_its_writer_has_committed() {
     let mut writer = cluster.connect();
     assert_eq!(content(&mut writer), expected);
     sql::execute(&mut writer, "INSERT INTO t VALUES (5, 'promoted')");
+}
+
+#[test]
+fn a_replica_reads_pages_from_its_files_until_the_log_changes_them() {
+    let settings = Settings::default()
+        .with("shared_buffers", "1MB")
+        .with("autovacuum", "off");
+    let plan = Plan {
+        settings,
+        initdb: vec!["--data-checksums"],
+        ..Plan::default()
+    };
+    let mut cluster = Cluster::start_with("replica-cache", plan);
+    let mut writer = cluster.connect();
+    execute_each(
+        &mut writer,
+        "CREATE EXTENSION pg_quorum; CREATE TABLE t WITH (fillfactor = 10) AS \
+         SELECT a, repeat('x', 900) AS b FROM generate_series(1, 1000) a; VACUUM t",
+    );
+    let replica = cluster.create_replica();
+    replica.start().unwrap_or_else(|error| panic!("{error:#}"));
+    let mut reader = sql::connect(&replica.uri());
+    // Compares the table after a change. Returns how many hundreds of pages the replica has fetched for that.
+    let mut fetched_after = |reader: &mut Client, change: &str| {
+        const SUM: &str = "SELECT sum(a) FROM t";
+        execute_each(&mut writer, change);
+        let expected = sql::value(&mut writer, SUM);
+        catch_up(&mut writer, reader);
+        let before = counter(reader, "pages_fetched");
+        assert_eq!(sql::value(reader, SUM), expected, "after {change}");
+        (counter(reader, "pages_fetched") - before) / 100
+    };
+    assert!(fetched_after(&mut reader, "") >= 9);
+    assert_eq!(fetched_after(&mut reader, ""), 0);
+    assert_eq!(
+        fetched_after(&mut reader, "UPDATE t SET a = -a WHERE a % 50 = 0"),
+        0
+    );
+    fetched_after(
+        &mut reader,
+        "DELETE FROM t WHERE abs(a) > 10; VACUUM t; INSERT INTO t SELECT 7, repeat('y', 900) FROM generate_series(1, 990)",
+    );
+    sql::execute(&mut reader, "SELECT quorum.drop_cache()");
+    assert!(fetched_after(&mut reader, "") >= 8);
+    execute_each(
+        &mut reader,
+        "SELECT quorum.drop_cache(); SELECT quorum.prewarm('t')",
+    );
+    assert_eq!(fetched_after(&mut reader, ""), 0);
+
+    // The file system loses the pages.
+    let path = sql::value(
+        &mut reader,
+        "SELECT current_setting('data_directory') || '/' || pg_relation_filepath('t')",
+    );
+    let bytes = std::fs::read(&path).expect("read the table's file").len();
+    std::fs::write(&path, vec![0; bytes]).expect("overwrite the table's file");
+    assert!(fetched_after(&mut reader, "") >= 8);
+
+    // The pages of a dropped database no longer count.
+    fetched_after(&mut reader, "CREATE DATABASE other");
+    let cached = sql::value(&mut reader, "SELECT cached FROM quorum.cache");
+    sql::execute(
+        &mut sql::connect(&replica.database_uri("other")),
+        "TABLE pg_proc; TABLE pg_attribute",
+    );
+    let has_grown = format!("SELECT cached > {cached} + 100 * 8192 FROM quorum.cache");
+    assert_eq!(sql::value(&mut reader, &has_grown), "t");
+    fetched_after(&mut reader, "DROP DATABASE other");
+    assert_eq!(sql::value(&mut reader, &has_grown), "f");
+
+    execute_each(
+        &mut reader,
+        "ALTER SYSTEM SET pg_quorum.cache_size = '4MB'; SELECT pg_reload_conf()",
+    );
+    wait_until(&mut reader, "SELECT cached <= 4 << 20 FROM quorum.cache");
+    assert!(fetched_after(&mut reader, "") >= 3);
 }
 
 /// The replica has cached the visibility map of a table, but not the table.

@@ -11,11 +11,11 @@ use types::Base;
 use super::control_file::{LocalControl, check_version, read_control_file};
 use super::import::import_cluster;
 use super::open_replica::open_replica;
-use super::open_volume::open_volume;
+use super::open_volume::{LastRun, open_volume};
 use super::report::{Report, Reporter};
 use super::stages::Stages;
 use super::take::{LocalCluster, take};
-use super::{AttachSettings, last_lease, room, slots, warm};
+use super::{AttachSettings, last_lease, replica_pages, room, slots, warm};
 
 /// The child's main function. Returns its exit code.
 pub fn run(settings: &AttachSettings, pipe: File) -> i32 {
@@ -57,10 +57,13 @@ async fn open_as_writer(
     let last_lease = last_lease::keep(settings, reporter);
     let whole_since = warm::whole_since(&layout, reporter);
     stages.end("writing out");
+    let replica = replica_pages::take();
+    let are_pages_good =
+        whole_since.is_some() || replica.as_ref().is_some_and(|replica| replica.are_files_whole);
     let identity = ComputeIdentity::load(&settings.pgdata).ok().flatten();
     if cluster.contents == DirectoryContents::Cache
         && let Some(volume) = identity.and_then(|identity| identity.volume)
-        && let Err(failure) = room::make(&layout, volume, whole_since.is_some(), reporter)
+        && let Err(failure) = room::make(&layout, volume, are_pages_good, reporter)
     {
         reporter.log(failure.message);
     }
@@ -96,11 +99,23 @@ async fn open_as_writer(
         warm::note_whole(&layout, ready.attachment.epoch.number, reporter);
         keep = Keep::Pages;
     }
+    let replica = replica.filter(|replica| replica.is_continued_by(&ready.attachment));
+    if let Some(replica) = &replica {
+        keep = if replica.are_files_whole {
+            Keep::Pages
+        } else {
+            Keep::Nothing
+        };
+    }
+    let last_run = LastRun {
+        keep,
+        control: &local_control.parsed,
+        replica,
+    };
     let built = open_volume(
         settings,
         ready.attachment,
-        keep,
-        &local_control.parsed,
+        &last_run,
         &held.config.transport,
         &mut stages,
         reporter,

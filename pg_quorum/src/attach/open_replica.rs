@@ -13,13 +13,13 @@ use pgdata::{ComputeIdentity, Failure, Keep, Layout, PgdataError, Result, Tables
 use types::ComputeId;
 use wal::ControlFile;
 
-use super::AttachSettings;
 use super::control_file::write_control_file;
-use super::open_volume::{build_directory, check_limits};
+use super::open_volume::{LastRun, build_directory, check_limits};
 use super::report::Reporter;
 use super::stages::Stages;
 use super::take::{client_config, load_identity, other_major};
 use super::wal::rebuild;
+use super::{AttachSettings, warm};
 
 /// How long to wait before asking the nodes again.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -46,6 +46,7 @@ pub async fn open_replica(
             built = build(settings, attachment, local_control, &config.transport, &mut stages) => built?,
             () = keep_on(&keeper) => continue,
         };
+        warm::note_replica(&Layout::new(&settings.pgdata, &attachment.facts), reporter);
         reporter.log(format!("{built} in {stages}"));
         return Ok(());
     }
@@ -86,8 +87,11 @@ async fn build(
         &layout,
         attachment,
         TablespacePlace::Private,
-        Keep::Nothing,
-        local_control,
+        &LastRun {
+            keep: Keep::Nothing,
+            control: local_control,
+            replica: None,
+        },
         transport,
         stages,
     )

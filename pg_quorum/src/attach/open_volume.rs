@@ -15,20 +15,38 @@ use types::{BLOCK_SIZE, Lsn};
 use wal::{ClusterState, ControlFile, RawRecord};
 
 use super::control_file::write_control_file;
+use super::replica_pages::ReplicaPages;
 use super::report::Reporter;
 use super::slots::{self, SlotsTask};
 use super::stages::Stages;
 use super::wal::rebuild;
-use super::{AttachSettings, replica_pages, warm};
+use super::{AttachSettings, warm};
 use crate::cache::{Crash, Kept};
 use crate::pg::presence_file;
+
+/// The state that the server's last run has left in the directory.
+pub struct LastRun<'a> {
+    pub keep: Keep,
+    pub control: &'a ControlFile,
+    /// Set if that run was a replica's, which now takes over.
+    pub replica: Option<ReplicaPages>,
+}
+
+impl LastRun<'_> {
+    /// Returns the position up to which the pages in the files have every change.
+    fn complete_up_to(&self) -> Lsn {
+        match &self.replica {
+            Some(replica) => replica.replayed,
+            None => self.control.checkpoint().redo,
+        }
+    }
+}
 
 /// Builds PGDATA at the epoch's start and appends the epoch-start record. Returns a summary for the log.
 pub async fn open_volume(
     settings: &AttachSettings,
     mut attachment: Attachment,
-    keep: Keep,
-    local_control: &ControlFile,
+    last_run: &LastRun<'_>,
     transport: &Transport,
     stages: &mut Stages,
     reporter: &Reporter,
@@ -46,16 +64,7 @@ pub async fn open_volume(
     let slots_task = SlotsTask::spawn(attachment.clone(), transport.clone());
     let layout = Layout::new(&settings.pgdata, &attachment.facts);
     let place = TablespacePlace::AsRecorded(attachment.volume);
-    let mut image = build_directory(
-        &layout,
-        &attachment,
-        place,
-        keep,
-        local_control,
-        transport,
-        stages,
-    )
-    .await?;
+    let mut image = build_directory(&layout, &attachment, place, last_run, transport, stages).await?;
     check_limits(settings, &image.built)?;
     let Opening { mut control, record } = Opening::behind(
         &image.built.control_file,
@@ -74,14 +83,20 @@ pub async fn open_volume(
     rebuild(&layout, &attachment, wal_start, record.end, transport).await?;
     pgdata::rebuild_mappings(&layout, attachment.facts, &durable.slots, wal_start..record.end)?;
     stages.end("WAL");
-    if image.left == Left::Nothing
-        && let Some(pages) = replica_pages::take()
-    {
-        image.left = Left::OfAReplica(pages.keep(&layout, &image.built, &attachment, reporter)?);
+    if let Some(replica) = &last_run.replica {
+        let in_files = match image.left {
+            Left::OfACrash(kept) => kept.pages,
+            _ => 0,
+        };
+        let from_buffers = replica.keep_copies(&layout, &image.built, reporter);
+        image.left = Left::OfAReplica {
+            in_files,
+            from_buffers,
+        };
         stages.end("the replica's pages");
     }
     if image.left == Left::All {
-        control.set_unlogged_lsn(local_control.unlogged_lsn());
+        control.set_unlogged_lsn(last_run.control.unlogged_lsn());
     }
     pgdata::make_readable(&layout, &control)?;
     write_control_file(&layout, &control)?;
@@ -122,7 +137,7 @@ pub fn check_limits(settings: &AttachSettings, built: &Built) -> Result<()> {
 pub enum Left {
     Nothing,
     OfACrash(Kept),
-    OfAReplica(Kept),
+    OfAReplica { in_files: u64, from_buffers: u64 },
     All,
 }
 
@@ -135,7 +150,14 @@ impl std::fmt::Display for Left {
                 "{} local pages are kept, {} are not",
                 kept.pages, kept.void_pages
             ),
-            Left::OfAReplica(kept) => write!(f, "{} of the replica's pages are kept", kept.pages),
+            Left::OfAReplica {
+                in_files,
+                from_buffers,
+            } => write!(
+                f,
+                "{} of the replica's pages are kept ({from_buffers} from shared buffers)",
+                in_files + from_buffers
+            ),
             Left::All => f.write_str("local pages are kept"),
         }
     }
@@ -152,8 +174,7 @@ pub async fn build_directory(
     layout: &Layout,
     attachment: &Attachment,
     place: TablespacePlace,
-    keep: Keep,
-    local_control: &ControlFile,
+    last_run: &LastRun<'_>,
     transport: &Transport,
     stages: &mut Stages,
 ) -> Result<BuiltDirectory> {
@@ -169,9 +190,10 @@ pub async fn build_directory(
     while let Some(event) = image.next().await.map_err(failed)? {
         match (event, &mut begun) {
             (ImageEvent::Begin { last_record_lsn }, _) => {
-                let was_stopped_here = local_control.state() == ClusterState::ShutDown
-                    && local_control.last_checkpoint() == last_record_lsn;
-                let keep = match keep {
+                let was_stopped_here = last_run.replica.is_none()
+                    && last_run.control.state() == ClusterState::ShutDown
+                    && last_run.control.last_checkpoint() == last_record_lsn;
+                let keep = match last_run.keep {
                     Keep::Pages if was_stopped_here => Keep::Everything,
                     Keep::Statistics if !was_stopped_here => Keep::Nothing,
                     other => other,
@@ -203,7 +225,7 @@ pub async fn build_directory(
     stages.end("files");
     let left = match files {
         Files::None => Left::Nothing,
-        Files::OfACrash => Left::OfACrash(keep_pages(&built, local_control, lsn)?),
+        Files::OfACrash => Left::OfACrash(keep_pages(&built, last_run, lsn)?),
         Files::All => Left::All,
     };
     stages.end("cache");
@@ -215,8 +237,8 @@ pub async fn build_directory(
 }
 
 /// Keeps the cached pages that a crash has left. The volume's log ends at `end`.
-fn keep_pages(built: &Built, local_control: &ControlFile, end: Lsn) -> Result<Kept> {
-    let redo = local_control.checkpoint().redo;
+fn keep_pages(built: &Built, last_run: &LastRun<'_>, end: Lsn) -> Result<Kept> {
+    let redo = last_run.complete_up_to();
     warm::keep_after_crash(built, Crash { redo, end })
 }
 

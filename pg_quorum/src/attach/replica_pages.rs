@@ -1,11 +1,16 @@
-//! The pages that a replica has in shared buffers become its local page cache when it takes over.
+//! A replica keeps its pages when it takes over.
 //!
-//! The postmaster copies them in the crash restart, when all other processes have ended: nothing changes under it, and it
-//! needs no lock. The attach inherits the copies and writes them to the new relation files. There they are *kept*, as after a
+//! Its files stay in place, except for those of tablespaces, which a writer has elsewhere. Their pages are *kept*, as after a
 //! crash (`crate::cache`, module `kept`), with the end P of the last record that redo has finished in place of the checkpoint.
-//! So a page counts only after a segment has confirmed that no record above P has changed it. That is enough:
 //!
-//! 1. A valid buffer has every change up to P ([`crate::shared::Replay`]).
+//! The pages that change most often are outdated in the files, and current only in shared buffers. So the postmaster copies
+//! the buffers that the files lack. It does so in the crash restart, when all other processes have ended: nothing changes
+//! under it, and it needs no lock. The attach inherits the copies and writes them to the files, where they are kept as well.
+//!
+//! A kept page counts only after a segment has confirmed that no record above P has changed it. That is enough:
+//!
+//! 1. A valid buffer has every change up to P ([`crate::shared::Replay`]). So has a page in a file, unless it is outdated or
+//!    a process held its chunk ([`crate::reads::replica_files`]). Such pages never count.
 //! 2. A replica sees only durable log. So the record that redo had begun is in the new epoch's log, and its pages count as
 //!    changed, however far redo has come with them. Hint bits reflect only durable commits.
 //! 3. A truncation, a drop or a copy of a database above P counts as a change, too, so a reused file has no old page.
@@ -13,7 +18,7 @@
 //!    without a new LSN.
 //!
 //! Nothing is written before the attach has built the directory, and the copies serve one attempt. No writer runs meanwhile, so
-//! `pg_quorum.takeover_cache_time` limits the work, and the most used pages come first.
+//! `pg_quorum.takeover_cache_time` limits the copying, and the most used pages come first.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -24,14 +29,15 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use client::Attachment;
-use pgdata::{BLOCKS_PER_FILE, Built, Failure, Layout, Result};
+use pgdata::{BLOCKS_PER_FILE, Built, DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, Layout};
 use types::{BLOCK_SIZE, Lsn, RelFork};
 
 use super::report::Reporter;
-use crate::cache::{ChunkKey, Crash, Kept, Stamp};
+use super::warm;
+use crate::cache::{ChunkKey, Stamp};
 use crate::pg::disks::{Device, Disk};
 use crate::pg::left_buffers::{LeftBuffers, LeftPage, MAX_USAGE};
-use crate::pg::{clock, presence_file};
+use crate::pg::{cache_files, clock, presence_file};
 use crate::{settings, shared};
 
 /// The parts of the time after which to stop looking at buffers, and to stop copying them. The rest is for writing.
@@ -41,7 +47,7 @@ const COPYING_DIVISOR: u32 = 2;
 const BUFFERS_PER_STEP: usize = 4096;
 /// The part of a disk's room to fill at most. The server has yet to start.
 const ROOM_DIVISOR: u64 = 2;
-/// The part of `pg_quorum.cache_size` to leave free, so that the first fetches do not push kept pages out.
+/// The part of `pg_quorum.cache_size` that the copies leave free, so that the first fetches do not push them out.
 const SPARE_DIVISOR: u64 = 4;
 /// The most pages to copy: 512 MB. The copies are made while the old shared buffers still take their memory.
 const MAX_PAGES: u64 = (512 << 20) / BLOCK_SIZE as u64;
@@ -50,28 +56,39 @@ thread_local! {
     static SAVED: Cell<Option<ReplicaPages>> = const { Cell::new(None) };
 }
 
-/// Copies of a replica's buffers.
+/// The pages that a replica has left.
 pub struct ReplicaPages {
     volume: String,
     /// The end of the last record that redo has finished.
-    replayed: Lsn,
-    /// The most used ones first.
+    pub replayed: Lsn,
+    /// Whether the files can be trusted.
+    pub are_files_whole: bool,
+    /// Copies of buffers, the most used ones first.
     pages: Vec<LeftPage>,
     time_left: Duration,
 }
 
-/// Copies the buffers if this restart is a replica's takeover. Called in the postmaster.
+/// Notes the position and copies buffers if this restart is a replica's takeover. Called in the postmaster.
 pub fn save(buffers: &LeftBuffers) {
     let (state, time) = (shared::state(), settings::takeover_cache_time());
-    if !state.is_replica() || !shared::is_takeover_ordered() || time.is_zero() {
+    if !state.is_replica() || !shared::is_takeover_ordered() {
         return;
     }
+    let are_files_whole = warm::is_replica_whole(cache_files::layout());
+    let stays_in_file = |(fork, block): (RelFork, u32)| {
+        are_files_whole
+            && [DEFAULT_TABLESPACE, GLOBAL_TABLESPACE].contains(&fork.rel.spc)
+            && presence_file::table().is_left_current(fork, block)
+    };
     let began = Instant::now();
     let most_pages = settings::cache_size_pages().map_or(u64::MAX, |limit| limit - limit / SPARE_DIVISOR);
     let mut pages = Vec::new();
     for index in most_used_first(buffers, began + time / RANKING_DIVISOR) {
         if pages.len() as u64 >= most_pages.min(MAX_PAGES) || began.elapsed() >= time / COPYING_DIVISOR {
             break;
+        }
+        if stays_in_file(buffers.address(index)) {
+            continue;
         }
         let Ok(()) = pages.try_reserve(1) else { break };
         pages.extend(buffers.copy(index));
@@ -80,6 +97,7 @@ pub fn save(buffers: &LeftBuffers) {
     SAVED.set(Some(ReplicaPages {
         volume: state.volume.get(),
         replayed: state.vdl(),
+        are_files_whole,
         pages,
         time_left: time.saturating_sub(began.elapsed()),
     }));
@@ -105,31 +123,22 @@ pub fn take() -> Option<ReplicaPages> {
 }
 
 impl ReplicaPages {
-    /// Writes pages to the relation files, which must have none yet, as far as time and room allow.
-    ///
-    /// # Errors
-    /// The presence table could not be rebuilt.
-    pub fn keep(
-        &self,
-        layout: &Layout,
-        built: &Built,
-        attachment: &Attachment,
-        reporter: &Reporter,
-    ) -> Result<Kept> {
-        let (redo, end) = (self.replayed, attachment.start_lsn());
-        if self.volume != attachment.volume.to_string() || redo > end {
-            return Ok(Kept::default());
-        }
-        let lengths: HashMap<RelFork, u32> = built.paged_forks.iter().copied().collect();
-        if let Err(error) = self.write(layout, &lengths) {
-            reporter.log(format!("not all of the replica's pages are kept: {error}"));
-        }
-        presence_file::table()
-            .keep_after_crash(Crash { redo, end }, |fork| lengths.get(&fork).copied())
-            .map_err(|full| Failure::new(full.to_string()))
+    /// Whether the attachment's log contains everything that the replica has replayed.
+    pub fn is_continued_by(&self, attachment: &Attachment) -> bool {
+        self.volume == attachment.volume.to_string() && self.replayed <= attachment.start_lsn()
     }
 
-    fn write(&self, layout: &Layout, lengths: &HashMap<RelFork, u32>) -> io::Result<()> {
+    /// Writes the copies to the relation files, as far as time and room allow. Returns how many of them are kept.
+    pub fn keep_copies(&self, layout: &Layout, built: &Built, reporter: &Reporter) -> u64 {
+        let lengths: HashMap<RelFork, u32> = built.paged_forks.iter().copied().collect();
+        let mut kept = 0;
+        if let Err(error) = self.write(layout, &lengths, &mut kept) {
+            reporter.log(format!("could not write all of the replica's buffers: {error}"));
+        }
+        kept
+    }
+
+    fn write(&self, layout: &Layout, lengths: &HashMap<RelFork, u32>, kept: &mut u64) -> io::Result<()> {
         let deadline = Instant::now() + self.time_left;
         let exists = |page: &&LeftPage| lengths.get(&page.fork).is_some_and(|blocks| page.block < *blocks);
         let mut pages: Vec<&LeftPage> = self.pages.iter().filter(exists).collect();
@@ -154,11 +163,13 @@ impl ReplicaPages {
                 *room -= 1;
                 let held = presence_file::table().hold(ChunkKey::of(fork, page.block));
                 let held = held.map_err(|full| io::Error::other(full.to_string()))?;
+                held.mark_outdated(page.block); // the write may fail halfway
                 file.write_all_at(
                     &page.content,
                     u64::from(page.block % BLOCKS_PER_FILE) * BLOCK_SIZE as u64,
                 )?;
-                held.set_present(page.block);
+                held.set_kept(page.block, self.replayed);
+                *kept += u64::from(held.kept_since().is_some());
                 held.set_stamp(page.block, Stamp::of_page(fork.fork, &page.content));
                 // A chunk gets its age from its most used page, so that the others are evicted first.
                 if touched.insert((fork, held.key().chunk)) {

@@ -16,6 +16,8 @@
 //! After a crash, the chunks that were not written after the cut are kept. When their pages are read, a segment is
 //! asked which of them the log has changed since the last checkpoint (`crate::cache`, module `kept`, has the proof).
 //!
+//! A replica's note has no epoch, and serves only its takeover (`replica_pages`).
+//!
 //! A cluster that has just been imported is good, too: it was stopped cleanly, and the volume was made from its files.
 
 use std::collections::HashMap;
@@ -35,8 +37,8 @@ static CHANGES: Mutex<()> = Mutex::new(());
 /// A description of the files that one server has left, or is about to leave.
 #[derive(Debug, Serialize, Deserialize)]
 struct Note {
-    /// The number of the server's epoch.
-    epoch: u64,
+    /// The number of the server's epoch. `None` for a replica.
+    epoch: Option<u64>,
     file_systems: FileSystems,
 }
 
@@ -44,12 +46,28 @@ struct Note {
 /// only the holder of epoch `number` writes to the volume. Without the note, because the file systems could not be
 /// determined, the next start keeps no pages.
 pub fn note_whole(layout: &Layout, number: u64, reporter: &Reporter) {
-    if let Err(error) = write_note(layout, number) {
+    if let Err(error) = write_note(layout, Some(number)) {
         reporter.log(format!("the next start will keep no local pages: {error}"));
     }
 }
 
-fn write_note(layout: &Layout, number: u64) -> std::io::Result<()> {
+/// Like [`note_whole`], for a replica.
+pub fn note_replica(layout: &Layout, reporter: &Reporter) {
+    if let Err(error) = write_note(layout, None) {
+        reporter.log(format!("a takeover will not keep the local page cache: {error}"));
+    }
+}
+
+/// Whether the files and the presence table are a replica's, and their file systems have stayed mounted since its attach.
+///
+/// Nothing is written out, because a failover must not wait for that. The server has not stopped, and goes on finding lost
+/// writes as every running server does: by stamps, and after its next checkpoint (`link::lost_writes`).
+pub fn is_replica_whole(layout: &Layout) -> bool {
+    let note = read_note().filter(|note| note.epoch.is_none() && presence_file::table().is_usable());
+    note.is_some_and(|note| FileSystems::of(layout).is_ok_and(|now| now.are_those_of(&note.file_systems)))
+}
+
+fn write_note(layout: &Layout, number: Option<u64>) -> std::io::Result<()> {
     forget_whole();
     let note = Note {
         epoch: number,
@@ -90,7 +108,7 @@ pub fn pass_on_note(number: u64) -> std::io::Result<()> {
     };
     forget_whole();
     let note = Note {
-        epoch: number,
+        epoch: Some(number),
         ..note
     };
     presence_file::set_note(&serde_json::to_string(&note)?)
@@ -109,6 +127,7 @@ pub fn forget_whole() {
 /// none of them can be trusted.
 pub fn whole_since(layout: &Layout, reporter: &Reporter) -> Option<u64> {
     let note = read_note().filter(|_| presence_file::table().is_usable())?;
+    let epoch = note.epoch?;
     let outcome = FileSystems::of(layout).and_then(|now| {
         let stayed = now.are_those_of(&note.file_systems);
         if stayed {
@@ -117,7 +136,7 @@ pub fn whole_since(layout: &Layout, reporter: &Reporter) -> Option<u64> {
         Ok(stayed)
     });
     let problem = match outcome {
-        Ok(true) => return Some(note.epoch),
+        Ok(true) => return Some(epoch),
         Ok(false) => "it is not certain that their file systems have stayed mounted".to_owned(),
         Err(error) => format!("a file system may have lost some of them: {error}"),
     };

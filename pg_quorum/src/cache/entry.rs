@@ -61,6 +61,9 @@ pub struct ChunkEntry {
     pub(super) io_holds: AtomicU32,
     /// Such a read has found a wrong page, so the next read must be one that can replace it.
     pub(super) is_suspect: AtomicBool,
+    /// Blocks that a replica's redo has changed since their pages were put into the file. After a takeover, such a block is
+    /// kept, but never good.
+    pub(super) outdated: [AtomicU64; 2],
 }
 
 const _: () = assert!(size_of::<ChunkEntry>() == 448);
@@ -166,6 +169,7 @@ impl ChunkEntry {
     pub(super) fn set_present(&self, block: u32) -> bool {
         let was_kept = clear(&self.kept, block);
         let was_hole = clear(&self.holes, block);
+        clear(&self.outdated, block);
         self.stamps.forget(block);
         set(&self.bits, block) && !was_kept || was_hole
     }
@@ -499,7 +503,7 @@ pub(super) struct ChunkContents {
     is_ahead_of_log: bool,
 }
 
-fn position(block: u32) -> (usize, u64) {
+pub(super) fn position(block: u32) -> (usize, u64) {
     let block = block % BLOCKS_PER_CHUNK;
     ((block / 64) as usize, 1 << (block % 64))
 }

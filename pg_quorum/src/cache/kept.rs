@@ -118,20 +118,21 @@ impl ChunkEntry {
         add(&self.kept, kept);
         self.kept_since.store(since.0, Ordering::Release);
         self.begin_anew();
-        let pages = u64::from(kept.count_ones());
-        match since.is_valid() {
-            true => Kept { pages, void_pages: 0 },
-            false => Kept {
-                pages: 0,
-                void_pages: pages,
-            },
+        let void = if since.is_valid() {
+            kept & load(&self.outdated)
+        } else {
+            kept
+        };
+        Kept {
+            pages: u64::from((kept & !void).count_ones()),
+            void_pages: u64::from(void.count_ones()),
         }
     }
 
     /// Makes the kept blocks in `unchanged` present and the others absent. Requires an exclusive hold.
     fn settle_kept(&self, unchanged: u128) -> Settled {
         let kept = load(&self.kept);
-        let good = kept & unchanged;
+        let good = kept & unchanged & !load(&self.outdated);
         keep_only(&self.kept, 0);
         add(&self.bits, good);
         Settled {
@@ -146,6 +147,19 @@ impl ChunkHold {
     pub fn is_kept(&self, block: u32) -> bool {
         debug_assert_eq!(block / BLOCKS_PER_CHUNK, self.key().chunk);
         self.entry().is_kept(block)
+    }
+
+    /// Notes that the md file now holds the page with all changes up to `since`. Called at a start.
+    pub fn set_kept(&self, block: u32, since: Lsn) {
+        let (entry, bit) = (self.entry(), 1 << (block % BLOCKS_PER_CHUNK));
+        self.set_present(block);
+        if load(&entry.kept) == 0 {
+            entry.kept_since.store(since.0, Ordering::Release);
+        } else {
+            entry.kept_since.fetch_min(since.0, Ordering::AcqRel);
+        }
+        keep_only(&entry.bits, !bit);
+        add(&entry.kept, bit);
     }
 
     /// Whether the md file holds the page, good or not.

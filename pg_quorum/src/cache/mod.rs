@@ -27,6 +27,8 @@
 //! become present when a segment has confirmed that the log has not changed them since the last checkpoint (module
 //! `kept` has the proof).
 //!
+//! **A replica's pages become outdated.** Its redo marks the pages that a record changes (module `table::outdated`).
+//!
 //! **Files are not trusted blindly.** A page that is read must be the one that was written there (module `stamps`).
 //!
 //! This module does not know PostgreSQL's functions and file descriptors (`hooks::smgr` does), nor where pages come from

@@ -123,7 +123,7 @@ fn is_regular(fd: c_int) -> bool {
 
 /// Whether an error would end this process or the whole server: in a critical section, and where an ERROR becomes FATAL
 /// (`errstart`, elog.c 15.18).
-fn must_not_fail() -> bool {
+pub fn must_not_fail() -> bool {
     // SAFETY: plain variables of this process.
     unsafe { pg_sys::CritSectionCount > 0 || pg_sys::ExitOnAnyError || pg_sys::proc_exit_inprogress }
 }

@@ -3,7 +3,8 @@
 //! Storage replays every record as well. So a replica passes over a record if none of its pages is in shared buffers:
 //! whoever needs one of these pages later reads it from storage ([`crate::shared::Replay`] has the protocol). If only some of
 //! its pages are there, and the record allows it, these are changed by the code that the storage nodes use. Everything else
-//! is replayed by PostgreSQL itself, which gets the missing pages from storage.
+//! is replayed by PostgreSQL itself, which gets the missing pages from storage. In each case, the copies of the record's pages
+//! in the local files become outdated ([`replica_files`]).
 //!
 //! The directory's files are as of the position A at which the replica has attached, but redo begins at a checkpoint before
 //! it, to learn which transactions are running. Up to A, storage returns pages as of A, so all changes of pages are passed
@@ -23,7 +24,9 @@ use wal::{
 
 use super::{databases, gist_mask};
 use crate::pg::patch::Patch;
+use crate::pg::presence_file::table;
 use crate::pg::{cache_files, redo, report, version};
+use crate::reads::replica_files;
 use crate::shared::{self, PageId, SharedState};
 
 type Redo = unsafe extern "C-unwind" fn(*mut XLogReaderState);
@@ -129,7 +132,9 @@ fn begin_directory(shared: &SharedState, record: &Record<'_>) -> Result<bool, Wa
         }
         // The files are there as they were at the position of the attach.
         Some(MetaChange::DatabaseCopied { .. }) if record.end <= shared.read_floor() => Ok(true),
-        Some(MetaChange::DatabaseCopied { .. }) => {
+        Some(MetaChange::DatabaseCopied { from, .. }) => {
+            // Copies of cached pages would take disk space that the cache does not know of.
+            cache_files::drop_cached_database(from.db);
             databases::set_copying(true);
             Ok(false)
         }
@@ -165,6 +170,9 @@ fn begin_pages(shared: &SharedState, record: &Record<'_>) -> Result<bool, WalErr
         redo::resolve_conflict(horizon, wal::is_catalog_conflict(record)?, fork.rel);
     }
     shared.replay.begin_decision();
+    for (fork, page) in &pages {
+        replica_files::mark_outdated(*fork, block(page));
+    }
     let is_cached = |(fork, page): &&(RelFork, PageEffect)| redo::is_in_buffers(*fork, block(page));
     let cached: Pages = match is_before_attach {
         true => Pages::new(),
@@ -227,6 +235,12 @@ unsafe extern "C-unwind" fn finish(reader: *mut XLogReaderState) {
     {
         finish_before_attach(shared, &record);
     }
+    if rmgr == Rmgr::Database as u8
+        // SAFETY: guaranteed by the caller.
+        && let Some(record) = unsafe { redo::record(reader) }
+    {
+        forget_removed_databases(&record);
+    }
     shared.replay.finish(end, changes_relations);
     shared.publish_vdl(end);
     if end > shared.read_floor()
@@ -234,6 +248,18 @@ unsafe extern "C-unwind" fn finish(reader: *mut XLogReaderState) {
         && let Some(age) = unsafe { redo::commit_age(reader) }
     {
         shared.succession.note_commit_lag(age);
+    }
+}
+
+/// Forgets the local pages in the directories that redo has removed or replaced without the storage manager.
+fn forget_removed_databases(record: &Record<'_>) {
+    let effects = wal::effects(record, &RedoContext::default());
+    for change in effects.unwrap_or_else(|error| cannot_replay(&error)).meta {
+        if let MetaChange::DatabaseDropped { database } | MetaChange::DatabaseCopied { to: database, .. } =
+            change
+        {
+            table().remove_database(database.db, Some(database.spc));
+        }
     }
 }
 

@@ -6,8 +6,7 @@
 //!
 //! The functions take ranges of blocks. [`version`] puts them into the table, with adapters where its signatures differ.
 //!
-//! A replica has no local page cache: it reads absent pages from storage, and drops what it evicts, because storage has
-//! replayed the same records.
+//! A replica has its own rules for reading and writing the files ([`replica_files`]).
 //!
 //! Nothing here raises an error in a critical section: truncation and unlinking only change the table, without
 //! allocating. A wait for storage responds only to cancel and termination, and never processes a barrier.
@@ -20,7 +19,7 @@ use pgrx::pg_guard;
 use pgrx::pg_sys::{self, BlockNumber, ForkNumber, SMgrRelation};
 use types::{ForkNumber as Fork, RelFork};
 
-use super::{backpressure, sorted_builds};
+use super::{backpressure, databases, sorted_builds};
 use crate::cache::{ChunkKey, Stamp, Written, has_placeholder_lsn, release_at_exit, split_by_chunk};
 use crate::pg::interrupts::InRead;
 use crate::pg::md::{self, BLOCKS_PER_SEGMENT};
@@ -28,6 +27,7 @@ use crate::pg::md_files::{Target, guarded, lengthen, shared_fork};
 use crate::pg::presence_file::table;
 use crate::pg::version::{self, FileNodeBackend};
 use crate::pg::{cache_files, clock, sequences, transactions};
+use crate::reads::replica_files::{self, Admission};
 use crate::reads::{fetch, read_ahead, replica};
 use crate::shared::{self, Page};
 
@@ -92,7 +92,19 @@ unsafe fn write_page(target: Target, block: BlockNumber, buffer: *const Page) {
     // SAFETY: guaranteed by the caller.
     let page = unsafe { &*buffer };
     if is_replica() {
-        return replica::note_written(target.fork, block, page);
+        replica::note_written(target.fork, block, page);
+        // Files that are about to be copied stay empty.
+        if !databases::is_moving() {
+            // The buffer is locked, so it has the changes of all records that redo has finished.
+            replica_files::install(
+                target,
+                block,
+                page,
+                shared::state().vdl(),
+                Admission::IfWorthKeeping,
+            );
+        }
+        return;
     }
     let written = Written::judge(target.fork.fork, page, transactions::recent_oldest_running_xid);
     target.write_held(block, |held| {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{Attachment, CallError, ClientConfig, KeptAt, PositionKeeper, observe_volume};
-use pgdata::{ComputeIdentity, PgdataError};
+use pgdata::{ComputeIdentity, Layout, PgdataError};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 
 use super::LinkSettings;
+use super::lost_writes::LostWrites;
 use super::succession::candidacy::Candidacy;
 use super::succession::role;
 use crate::pg::eventfd::{self, EventFd};
@@ -39,6 +40,7 @@ pub struct ReplicaLink {
     looked: Instant,
     /// Since when no node has the position any longer.
     lost_since: Option<Instant>,
+    lost_writes: LostWrites,
 }
 
 impl ReplicaLink {
@@ -57,6 +59,7 @@ impl ReplicaLink {
             .ok_or_else(|| anyhow::anyhow!("this directory has no identity"))?
             .compute;
         let keeper = PositionKeeper::new(compute, Attachment::clone(&epochs.borrow()), &settings.transport)?;
+        let layout = Layout::new(&server::data_directory(), &epochs.borrow().facts);
         Ok(ReplicaLink {
             state,
             wakeup: eventfd::register(wakeup)?,
@@ -67,6 +70,7 @@ impl ReplicaLink {
             asked: None,
             looked: Instant::now(),
             lost_since: None,
+            lost_writes: LostWrites::watch(layout)?,
         })
     }
 
@@ -101,6 +105,7 @@ impl ReplicaLink {
     async fn keep_position(&mut self) -> anyhow::Result<()> {
         loop {
             worker::reload_configuration_if_asked();
+            self.lost_writes.look();
             let is_stopping = worker::stop_requested() && server::is_stopping();
             if is_stopping {
                 // The startup process looks at this while it waits for a page.

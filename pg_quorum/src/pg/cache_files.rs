@@ -142,6 +142,13 @@ pub fn drop_cached(rel: Option<RelFileNode>) -> u64 {
     dropped
 }
 
+/// Drops all pages of a database that may be dropped.
+pub fn drop_cached_database(database: u32) {
+    count_dropped(cache::drop_all(table(), &Server, |key| {
+        key.fork.rel.db == database
+    }));
+}
+
 /// The state of a block in the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Presence {
@@ -160,7 +167,7 @@ pub fn presence(rel: RelFileNode, fork: ForkNumber::Type, block: u32) -> Presenc
     };
     let held = table().hold_existing(ChunkKey::of(RelFork { rel, fork }, block));
     match held {
-        Some(held) if held.is_present(block) => Presence::Present,
+        Some(held) if held.is_current(block) => Presence::Present,
         Some(held) if held.is_kept(block) => Presence::Kept,
         _ => Presence::Absent,
     }
@@ -212,6 +219,10 @@ impl Surroundings for Server {
     }
 
     fn insert_lsn(&self) -> Lsn {
+        // A replica inserts nothing, and its read floor must stay at the position of its attach.
+        if shared::state().is_replica() {
+            return Lsn::INVALID;
+        }
         insert_lsn()
     }
 
@@ -271,7 +282,7 @@ pub fn forget_removed(database: u32) {
 }
 
 /// Paths relative to PGDATA, which is every process's working directory.
-fn layout() -> &'static Layout {
+pub fn layout() -> &'static Layout {
     static LAYOUT: OnceLock<Layout> = OnceLock::new();
     LAYOUT.get_or_init(|| {
         let facts = ClusterFacts {

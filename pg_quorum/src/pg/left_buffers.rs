@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use pgrx::{pg_guard, pg_sys};
 use types::{ForkNumber, RelFork};
 
+use super::md_files::is_initialized;
 use super::version::{self, LOCKED_EXCLUSIVELY};
 use crate::shared::Page;
 
@@ -76,23 +77,25 @@ impl LeftBuffers {
         is_wanted.then_some(MAX_USAGE.min(usage as usize))
     }
 
+    /// Returns the fork and the block of a buffer that has a [`LeftBuffers::usage`].
+    pub fn address(&self, index: usize) -> (RelFork, u32) {
+        let tag = self.descriptor(index).tag;
+        let (rel, fork) = (version::rel_of_buffer(&tag), ForkNumber::Main);
+        (RelFork { rel, fork }, tag.blockNum)
+    }
+
     /// Copies a buffer's page. `None` as for [`LeftBuffers::usage`], and for a page that has not been initialized.
     pub fn copy(&self, index: usize) -> Option<LeftPage> {
-        let tag = self.descriptor(index).tag;
-        let rel = version::rel_of_buffer(&tag);
+        let (fork, block) = self.address(index);
         let mut page = LeftPage {
             usage: self.usage(index)?,
             // SAFETY: each descriptor has a block, and no process is left that could change it.
             content: unsafe { pg_sys::BufferBlocks.cast::<Page>().add(index).read() },
-            fork: RelFork {
-                rel,
-                fork: ForkNumber::Main,
-            },
-            block: tag.blockNum,
+            fork,
+            block,
         };
         // SAFETY: an aligned page of our own. The control file, which says whether there are checksums, is still mapped.
         unsafe { pg_sys::PageSetChecksumInplace(page.content.as_mut_ptr().cast(), page.block) };
-        let upper = std::mem::offset_of!(pg_sys::PageHeaderData, pd_upper);
-        (page.content[upper..upper + 2] != [0, 0]).then_some(page)
+        is_initialized(&page.content).then_some(page)
     }
 }

@@ -62,6 +62,24 @@ impl Target {
         disk_full_error(|| unsafe { self.write(first, &pages) }).is_none()
     }
 
+    /// Reads a block. Returns false in place of any error.
+    pub fn try_read(self, block: BlockNumber, page: &mut Page) -> bool {
+        without_error(|| self.read(block, &mut [page])).is_some()
+    }
+
+    /// Writes a block that the fork already has. Returns false if it has no such block, and in place of any error.
+    pub fn try_overwrite(self, block: BlockNumber, page: &Page) -> bool {
+        let write = || {
+            let exists = block < self.nblocks();
+            if exists {
+                // SAFETY: the pointer comes from a reference.
+                unsafe { self.write(block, &[std::ptr::from_ref(page)]) };
+            }
+            exists
+        };
+        without_error(write).unwrap_or(false)
+    }
+
     pub fn hold(self, block: BlockNumber) -> ChunkHold {
         match table().hold(ChunkKey::of(self.fork, block)) {
             Ok(held) => held,
@@ -154,24 +172,49 @@ pub unsafe fn guarded<T>(call: impl FnOnce() -> T) -> T {
 
 /// Runs `write`. Returns the error if the disk is full, and raises every other error.
 fn disk_full_error(write: impl FnOnce()) -> Option<CaughtError> {
-    // An ERROR resets these counts (`errfinish`, elog.c 15.18), but the locks that they stand for are still held.
-    // SAFETY: plain variables of this process.
-    let (held_off, cancel_held_off) =
-        unsafe { (pg_sys::InterruptHoldoffCount, pg_sys::QueryCancelHoldoffCount) };
+    let restore_holdoffs = save_holdoffs();
     let attempt = std::panic::AssertUnwindSafe(|| {
         write();
         None
     });
     PgTryBuilder::new(attempt)
         .catch_when(PgSqlErrorCode::ERRCODE_DISK_FULL, move |full| {
-            // SAFETY: as above.
-            unsafe {
-                pg_sys::InterruptHoldoffCount = held_off;
-                pg_sys::QueryCancelHoldoffCount = cancel_held_off;
-            }
+            restore_holdoffs();
             Some(full)
         })
         .execute()
+}
+
+/// Runs a function of `md.c`. Returns `None` in place of any error.
+fn without_error<T>(call: impl FnOnce() -> T) -> Option<T> {
+    let restore_holdoffs = save_holdoffs();
+    PgTryBuilder::new(std::panic::AssertUnwindSafe(|| Some(call())))
+        .catch_others(move |_| {
+            restore_holdoffs();
+            None
+        })
+        .execute()
+}
+
+/// Returns a function that restores the counts of held-off interrupts. An ERROR resets them (`errfinish`, elog.c 15.18), but
+/// the locks that they stand for are still held.
+fn save_holdoffs() -> impl Fn() {
+    // SAFETY: plain variables of this process.
+    let (held_off, cancel_held_off) =
+        unsafe { (pg_sys::InterruptHoldoffCount, pg_sys::QueryCancelHoldoffCount) };
+    move || {
+        // SAFETY: as above.
+        unsafe {
+            pg_sys::InterruptHoldoffCount = held_off;
+            pg_sys::QueryCancelHoldoffCount = cancel_held_off;
+        }
+    }
+}
+
+/// The opposite of `PageIsNew` (bufpage.h 15.18).
+pub fn is_initialized(page: &Page) -> bool {
+    let upper = std::mem::offset_of!(pg_sys::PageHeaderData, pd_upper);
+    page[upper..upper + 2] != [0, 0]
 }
 
 /// The process's buffer for pages on their way from storage to the md file.

@@ -56,10 +56,10 @@ impl OpenRelation {
 /// Reads those blocks of a fork from `first` to `last` (by default all) that are absent, until the cache is full.
 /// Returns how many absent blocks were read.
 pub fn prewarm(oid: Oid, fork: &str, first: Option<i64>, last: Option<i64>) -> u64 {
-    if shared::state().is_replica() {
+    if shared::state().is_replica() && fork_number(fork) != pg_sys::ForkNumber::MAIN_FORKNUM {
         report::error(
             PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
-            "a replica has no local page cache",
+            "a replica's local page cache holds only main forks",
             |report| {
                 report.set_hint("The function pg_prewarm of the extension pg_prewarm fills shared buffers.")
             },

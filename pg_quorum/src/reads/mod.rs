@@ -6,6 +6,7 @@ pub mod fetch;
 mod kept_pages;
 pub mod read_ahead;
 pub mod replica;
+pub mod replica_files;
 
 /// Gives up what this process has requested or kept for the transaction that has ended.
 pub fn end_transaction() {

@@ -1,4 +1,5 @@
-//! Reading a page on a replica: always from storage, as of a position at which redo does not change it.
+//! Reading a page on a replica: from the local file ([`replica_files`]), or else from storage, as of a position at which
+//! redo does not change it.
 //!
 //! [`crate::shared::Replay`] has the protocol between readers and redo. A scan gets several pages at a time. The pages that
 //! it needs later stay in this process, and are used if no record has changed them in the meantime.
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use pgrx::PgSqlErrorCode;
 use types::{BLOCK_SIZE, ForkNumber, Lsn, RelFork};
 
+use super::replica_files::{self, Admission};
 use crate::pg::md_files::{Target, page_buffer};
 use crate::pg::wait_event::WaitEvent;
 use crate::pg::{interrupts, report, server};
@@ -47,7 +49,7 @@ pub fn read(target: Target, block: u32, page: &mut Page) {
     }
     let shared = shared::state();
     let last = LAST_READ.replace(Some((target.fork, block)));
-    if take_fetched(shared, target.fork, block, page) {
+    if take_fetched(shared, target.fork, block, page) || replica_files::read(target, block, page) {
         return;
     }
     let is_scan = block > 0 && last == Some((target.fork, block - 1));
@@ -55,11 +57,12 @@ pub fn read(target: Target, block: u32, page: &mut Page) {
         true => target.nblocks().min(block + MAX_BLOCKS_PER_REQUEST as u32),
         false => block + 1,
     };
-    let mut blocks = block..end.max(block + 1);
+    let last_missing = (block + 1..end).rfind(|block| !replica_files::has(target.fork, *block));
+    let mut blocks = block..last_missing.unwrap_or(block) + 1;
     let mut logged = Instant::now();
-    loop {
+    let fetched = loop {
         match fetch(shared, target.fork, blocks.clone()) {
-            Ok(()) => break,
+            Ok(fetched) => break fetched,
             Err(FetchError::Interrupted | FetchError::LinkGone) => stop_if_asked(shared),
             // The error may be about another page.
             Err(FetchError::Storage { .. }) if blocks.len() > 1 => blocks.end = block + 1,
@@ -76,8 +79,17 @@ pub fn read(target: Target, block: u32, page: &mut Page) {
             }
             Err(error) => refuse(target.fork, block, &error),
         }
-    }
+    };
     page.copy_from_slice(&page_buffer()[0]);
+    let admission = if is_scan {
+        Admission::Always
+    } else {
+        Admission::IfWorthKeeping
+    };
+    for (block, page) in fetched.blocks.clone().zip(page_buffer().iter()) {
+        replica_files::install(target, block, page, fetched.as_of, admission);
+    }
+    FETCHED.set(Some(fetched));
 }
 
 /// Copies a page that came with an earlier request, if it is still up to date.
@@ -96,7 +108,7 @@ fn take_fetched(shared: &SharedState, fork: RelFork, block: u32, page: &mut Page
 }
 
 /// Fetches pages into this process's buffer.
-fn fetch(shared: &SharedState, fork: RelFork, blocks: Range<u32>) -> Result<(), FetchError> {
+fn fetch(shared: &SharedState, fork: RelFork, blocks: Range<u32>) -> Result<Fetched, FetchError> {
     FETCHED.set(None);
     let counters = &shared.counters;
     let _waiting = WaitEvent::DataFileRead.begin();
@@ -132,8 +144,7 @@ fn fetch(shared: &SharedState, fork: RelFork, blocks: Range<u32>) -> Result<(), 
         shared::add(&counters.reads_raced, 1);
     }
     counters.page_wait.record(started.elapsed());
-    FETCHED.set(Some(Fetched { fork, blocks, as_of }));
-    Ok(())
+    Ok(Fetched { fork, blocks, as_of })
 }
 
 /// The startup process notes a request to stop where it cannot be seen from here.
@@ -164,7 +175,7 @@ fn refuse(fork: RelFork, block: u32, error: &FetchError) -> ! {
     )
 }
 
-/// Notes that a page leaves shared buffers. It is not written anywhere, because storage has replayed its records.
+/// Notes that a page leaves shared buffers. It need not be written anywhere, because storage has replayed its records.
 pub fn note_written(fork: RelFork, block: u32, page: &[u8; BLOCK_SIZE]) {
     // Redo clears bits of a visibility map without a new LSN.
     let lsn = (fork.fork != ForkNumber::VisibilityMap).then(|| page_lsn(page));

@@ -22,7 +22,7 @@
 //! The module `model` checks all orders of these steps.
 
 use std::hash::{Hash, Hasher};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::time::Duration;
 
 use rustc_hash::FxHasher;
@@ -139,11 +139,11 @@ impl Replay {
         Lsn(self.shutdown_checkpoint.load(Ordering::SeqCst))
     }
 
-    /// Whether the record that is being replayed as a whole changes this page. Only for statistics.
+    /// Whether the record that is being replayed as a whole changes this page. A decision may be changing the answer.
     pub fn is_being_replayed(&self, page: PageId) -> bool {
-        let change = page.changed_by(self.under_way.load(Ordering::Relaxed));
+        let change = page.changed_by(self.under_way.load(Ordering::SeqCst));
         let mut places = self.pages.iter();
-        places.any(|place| place.load(Ordering::Relaxed) & !1 == change)
+        places.any(|place| place.load(Ordering::SeqCst) & !1 == change)
     }
 
     fn note_change(&self, page: PageId, end: Lsn) {
@@ -167,13 +167,25 @@ impl Replay {
     /// Returns the position as of which a page must at least be read. Its buffer must already be in the buffer mapping. For
     /// a page without a buffer, the result is valid as long as it stays the same.
     pub fn last_change(&self, page: PageId) -> Lsn {
+        self.between_decisions(|| self.look_up(page))
+    }
+
+    /// Whether no record above `as_of` has changed the page, and none is changing it. If so, the next decision about the page
+    /// sees what the caller has stored before the call.
+    pub fn is_unchanged_since(&self, page: PageId, as_of: Lsn) -> bool {
+        fence(Ordering::SeqCst);
+        self.between_decisions(|| !self.is_being_replayed(page) && self.last_noted_change(page) <= as_of)
+    }
+
+    /// Repeats `look` until no decision was undecided while it ran.
+    fn between_decisions<T>(&self, look: impl Fn() -> T) -> T {
         let mut attempts = 0;
         loop {
             let decisions = self.decisions.load(Ordering::SeqCst);
             if decisions.is_multiple_of(2) {
-                let changed = self.look_up(page);
+                let found = look();
                 if self.decisions.load(Ordering::SeqCst) == decisions {
-                    return changed;
+                    return found;
                 }
             }
             attempts += 1;
@@ -191,11 +203,14 @@ impl Replay {
             .pages
             .iter()
             .any(|place| place.load(Ordering::SeqCst) == gone);
+        self.last_noted_change(page)
+            .max(Lsn(if has_left { under_way } else { 0 }))
+    }
+
+    fn last_noted_change(&self, page: PageId) -> Lsn {
         let changed = self.changed[page.place()].load(Ordering::SeqCst);
         let relations_changed = self.relations_changed.load(Ordering::SeqCst);
-        Lsn(changed
-            .max(relations_changed)
-            .max(if has_left { under_way } else { 0 }))
+        Lsn(changed.max(relations_changed))
     }
 }
 

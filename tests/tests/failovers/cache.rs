@@ -75,7 +75,7 @@ fn hand_over(group: &mut Group) -> Server {
 }
 
 #[test]
-fn a_planned_takeover_keeps_the_most_used_pages_that_fit() {
+fn a_planned_takeover_keeps_the_local_files_and_the_changed_buffers() {
     let mut group = start_group("cache-planned", 0, &["--data-checksums"]);
     let (first, second) = (group.cluster.server.uri(), group.replicas[0].uri());
     let tables = ["early", "late", "hot"];
@@ -94,23 +94,29 @@ fn a_planned_takeover_keeps_the_most_used_pages_that_fit() {
     group.wait_until_all_follow();
     run(
         &first,
-        "ALTER SYSTEM SET pg_quorum.cache_size = '12MB'; SELECT pg_reload_conf()",
+        "ALTER SYSTEM SET pg_quorum.takeover_cache_time = 0; SELECT pg_reload_conf()",
     );
-    for table in tables.into_iter().chain(["hot"; 5]) {
-        assert_eq!(sum(&first, table), SUM);
-    }
+    assert_eq!(tables.map(|table| sum(&first, table)), [SUM; 3]);
+    // No buffer is copied. A restartpoint writes one table to its file, and the other one stays outdated there.
+    run(&second, "UPDATE hot SET a = a + 1; CHECKPOINT");
+    group.wait_until_all_follow();
+    run(&first, "CHECKPOINT");
+    run(&second, "UPDATE late SET a = a + 1");
+    group.wait_until_all_follow();
     let writer = hand_over(&mut group);
-    assert_eq!(kept_pages(&writer), 9 * 128, "three quarters of the limit");
-    assert_is_cached(&writer, "hot", SUM);
+    assert_is_cached(&writer, "early", SUM);
+    assert_is_cached(&writer, "hot", SUM + PAGES);
+    assert_eq!(sum(&first, "late"), SUM + PAGES);
 
     group.wait_until_all_follow();
     run(
         &second,
         "ALTER SYSTEM SET pg_quorum.min_free_space = '1000TB'; SELECT pg_reload_conf()",
     );
-    assert_eq!(sum(&second, "hot"), SUM);
-    assert_eq!(kept_pages(&hand_over(&mut group)), 0);
-    assert_eq!(sum(&second, "hot"), SUM);
+    assert_eq!(sum(&second, "early"), SUM);
+    wait_until(&group.replicas[0], "cached = 0 FROM quorum.cache");
+    assert!(kept_pages(&hand_over(&mut group)) < PAGES / 5);
+    assert_eq!(sum(&second, "early"), SUM);
 }
 
 #[test]
@@ -118,9 +124,13 @@ fn a_lagging_replica_keeps_no_page_that_has_changed_after_its_position() {
     let mut group = start_group("cache-lagging", 1, &[]);
     let (writer, replica) = (group.cluster.server.clone(), group.replicas[0].clone());
     let mut ledger = Ledger::prepare(&writer, 1);
-    for table in ["same", "few", "regrown", "shorter", "dropped", "unread"] {
+    for table in ["same", "few", "regrown", "shorter", "dropped", "unread", "moved"] {
         create_table(&writer.uri(), table);
     }
+    run(
+        &writer.uri(),
+        "SET allow_in_place_tablespaces = on; CREATE TABLESPACE other LOCATION ''; ALTER TABLE moved SET TABLESPACE other",
+    );
     let create_database = "CREATE DATABASE reused OID 70000 STRATEGY WAL_LOG";
     run(
         &writer.database_uri("template1"),
@@ -166,6 +176,7 @@ fn a_lagging_replica_keeps_no_page_that_has_changed_after_its_position() {
 
     let mut client = group.cluster.connect();
     assert_is_cached(&replica, "same", SUM);
+    assert_is_cached(&replica, "moved", SUM);
     assert_is_cached(&replica, "few", SUM - 301);
     assert_eq!(sql::value(&mut client, by_index), "498");
     assert_eq!(sql::value(&mut client, "SELECT nextval('s')"), "71");

@@ -1,8 +1,8 @@
 //! Every read on a replica returns what the writer had committed at the replica's position.
 //!
-//! All servers have very few buffers, so pages come and go while redo changes them. One table changes in small
-//! transactions beside a vacuum. Another one grows, is truncated by a vacuum, and gets new files. One replica sends
-//! feedback and stays. The other one cancels queries that are in the way of redo, and attaches again and again.
+//! All servers have very few buffers and a small local cache, so pages come and go while redo changes them. One table
+//! changes in small transactions beside a vacuum. Another one grows, is truncated by a vacuum, and gets new files. One
+//! replica sends feedback and stays. The other one cancels queries that are in the way of redo, and attaches again and again.
 
 mod history;
 mod reader;
@@ -32,7 +32,9 @@ const MOST_LAG_BYTES: i64 = 2 << 20;
 const PATIENCE: Duration = Duration::from_secs(300);
 /// How long to wait between two reads of a session.
 const READ_PAUSE: Duration = Duration::from_millis(50);
-const COUNTERS: [&str; 5] = [
+const COUNTERS: [&str; 7] = [
+    "cache_hits",
+    "pages_dropped",
     "records_passed_over",
     "records_replayed",
     "records_replayed_in_part",
@@ -179,7 +181,11 @@ fn create_servers(load: &Load) -> (Cluster, [Server; 2]) {
     .map(|(name, value)| {
         let replica = cluster.create_replica();
         replica
-            .configure(&Settings::default().with(name, value))
+            .configure(
+                &Settings::default()
+                    .with(name, value)
+                    .with("pg_quorum.cache_size", "2MB"),
+            )
             .expect("write postgresql.conf");
         replica
     });

@@ -49,8 +49,8 @@ impl Keep {
 pub enum OldFiles {
     /// Remove them before [`clear`] returns.
     Remove,
-    /// Set them aside. They take up disk space until [`remove_set_aside`]. The files of tablespaces, which are stored
-    /// elsewhere, are removed instead.
+    /// Set them aside. They take up disk space until [`remove_set_aside`]. The files of a writer's tablespaces, which are
+    /// stored elsewhere, are removed instead.
     SetAside,
 }
 
@@ -92,8 +92,8 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
         empty_databases(&layout.join("base"))?;
         empty_directory(&layout.join("global"), &["pg_control"])?;
         clear_tablespaces(layout, volume)?;
-        remove_tree(&layout.join(OWN_DIRECTORY).join(PRIVATE_TABLESPACES))?;
     }
+    remove_tree(&layout.join(OWN_DIRECTORY).join(PRIVATE_TABLESPACES))?;
     for directory in ALWAYS_EMPTIED {
         empty_directory(&layout.join(directory), &[])?;
     }
@@ -114,7 +114,9 @@ fn set_aside(layout: &Layout, keeps_relations: bool) -> Result<()> {
     databases.retain(|_| !keeps_relations);
     let mut segments = read_directory(&layout.join("pg_wal"))?;
     segments.retain(|entry| !is_directory(&entry.path()));
-    for entry in databases.iter().chain(&segments) {
+    let mut private = read_directory(&layout.join(OWN_DIRECTORY))?;
+    private.retain(|entry| entry.file_name() == PRIVATE_TABLESPACES);
+    for entry in databases.iter().chain(&segments).chain(&private) {
         match fs::rename(entry.path(), aside.join(entry.file_name())) {
             // A link led to another file system. The entry is removed there instead.
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {}

@@ -9,6 +9,7 @@
 mod hold;
 mod index;
 mod io_hold;
+mod outdated;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -55,7 +56,7 @@ pub struct Header {
 }
 
 /// Identifies the layout of the header and the entries. A table with another layout is not taken over.
-const LAYOUT: u64 = 0x7067_7175_6F72_0004 ^ (size_of::<ChunkEntry>() as u64) << 32;
+const LAYOUT: u64 = 0x7067_7175_6F72_0005 ^ (size_of::<ChunkEntry>() as u64) << 32;
 
 /// The memory of the table, which processes share.
 #[derive(Clone, Copy)]

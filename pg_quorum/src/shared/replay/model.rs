@@ -2,11 +2,17 @@
 //! shared memory is a step, and the steps are tried in all orders.
 //!
 //! Positions count records: record 1 ends at position 1. The version of a page is the last record that is in it.
+//!
+//! Pages in local files do not affect each other, so one page at a time may be in a file (module `file`).
+
+mod file;
 
 use std::collections::hash_map::Entry;
 use std::ops::ControlFlow;
 
 use rustc_hash::FxHashMap;
+
+use self::file::{File, Install};
 
 const PAGES: usize = 2;
 /// The first reader scans, and fetches the other page as well.
@@ -58,6 +64,24 @@ enum Rule {
     FetchedPagesAreChecked,
     /// Several pages are fetched together only as of a position that was replayed when the fetch began.
     ScansReadReplayedPositions,
+    /// Redo marks pages in files as outdated only after its decision has begun.
+    FilesAreMarkedInDecisions,
+    /// Redo marks them before it looks for buffers.
+    FilesAreMarkedBeforeLookups,
+    /// An install looks for changes after it has removed the mark, and not only before.
+    InstallsLookAfterwards,
+    /// An install waits while a decision is undecided.
+    InstallsAwaitDecisions,
+    /// A page of the record that is being replayed stays outdated.
+    ReplayedPagesStayOutdated,
+    /// A written buffer is as of the last finished record, and not of the one that redo has begun.
+    BuffersAreAsOfFinishedRecords,
+    /// No process reads the file during an install.
+    InstallsExcludeReaders,
+    /// A takeover keeps no page of a chunk that was held.
+    HeldPagesAreNotKept,
+    /// A takeover keeps no outdated page.
+    OutdatedPagesAreNotKept,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -77,6 +101,7 @@ enum Buffer {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Redo {
     Next,
+    MarkFile,
     Look { index: u8, found: u8 },
     PassOver { index: u8, found: u8 },
     List { index: u8 },
@@ -151,6 +176,8 @@ struct State {
     readers: [Reader; READERS + 1],
     fetched: Option<Fetched>,
     writer: Writer,
+    file: File,
+    install: Install,
 }
 
 const BEGIN: State = State {
@@ -165,12 +192,17 @@ const BEGIN: State = State {
     readers: [Reader::Idle; READERS + 1],
     fetched: None,
     writer: Writer::Idle,
+    file: File::Absent,
+    install: Install::Idle,
 };
 
 struct Model<'a> {
     log: &'a [Record],
     /// Whether the pages have the same place in the table of last changes.
     share_place: bool,
+    /// The page that may be in a local file. To keep the states few, only the scan and redo read then, and a page that is
+    /// fetched ahead goes only to the file.
+    in_file: Option<usize>,
     broken: Option<Rule>,
 }
 
@@ -221,7 +253,7 @@ impl Model<'_> {
             Buffer::Valid { version, .. } => self.expected(state, page).contains(version),
             _ => true,
         };
-        state.buffers.iter().enumerate().all(is_right)
+        state.buffers.iter().enumerate().all(is_right) && self.is_takeover_right(state)
     }
 
     fn expected(&self, state: &State, page: usize) -> Vec<u8> {
@@ -234,7 +266,9 @@ impl Model<'_> {
             return vec![before];
         };
         match state.redo {
-            Redo::Next | Redo::Look { .. } | Redo::PassOver { .. } | Redo::List { .. } => vec![before],
+            Redo::Next | Redo::MarkFile | Redo::Look { .. } | Redo::PassOver { .. } | Redo::List { .. } => {
+                vec![before]
+            }
             Redo::ChangeAll { index } if place >= usize::from(index) => vec![before],
             Redo::ChangeFound { index, found } if place >= usize::from(index) && has(found, page) => {
                 vec![before, state.record]
@@ -249,6 +283,7 @@ impl Model<'_> {
             self.reader(*state, process, next);
         }
         self.eviction(*state, next);
+        self.file(*state, next);
     }
 
     fn redo(&self, mut state: State, next: &mut Vec<State>) {
@@ -257,10 +292,27 @@ impl Model<'_> {
             return;
         };
         let page = |index: u8| record.pages.get(usize::from(index)).copied();
+        let has_looked = matches!(state.redo, Redo::Look { index, .. } if page(index).is_none());
+        if has_looked && !self.holds(Rule::FilesAreMarkedBeforeLookups) {
+            self.mark_file(&mut state, record);
+        }
         state.redo = match state.redo {
-            Redo::Next => {
+            Redo::Next if self.in_file.is_none() => {
                 state.decisions += 1;
                 Redo::Look { index: 0, found: 0 }
+            }
+            Redo::Next | Redo::MarkFile => {
+                let is_first_step = state.redo == Redo::Next;
+                if is_first_step == self.holds(Rule::FilesAreMarkedInDecisions) {
+                    state.decisions += 1;
+                } else if self.holds(Rule::FilesAreMarkedBeforeLookups) {
+                    self.mark_file(&mut state, record);
+                }
+                if is_first_step {
+                    Redo::MarkFile
+                } else {
+                    Redo::Look { index: 0, found: 0 }
+                }
             }
             Redo::Look { index, found } => match page(index) {
                 Some(page) => Redo::Look {
@@ -377,7 +429,7 @@ impl Model<'_> {
 
     fn reader(&self, state: State, process: usize, next: &mut Vec<State>) {
         match state.readers[process] {
-            Reader::Idle if process == STARTUP => {}
+            Reader::Idle if process == STARTUP || process > 0 && self.in_file.is_some() => {}
             Reader::Idle => {
                 for page in 0..PAGES {
                     if matches!(state.buffers[page], Buffer::Absent | Buffer::Invalid) {
@@ -388,6 +440,9 @@ impl Model<'_> {
                 }
             }
             Reader::Looks { page, purpose, look } => {
+                if matches!((purpose, look), (Purpose::Fetch { .. }, Look::Decisions)) {
+                    next.extend(self.read_file(state, process, page));
+                }
                 let mut state = state;
                 let other = PAGES - 1 - usize::from(page);
                 let looked_up = match purpose {
@@ -409,7 +464,7 @@ impl Model<'_> {
                 for position in as_of..=state.replayed.max(as_of) {
                     let mut state = state;
                     let other = PAGES as u8 - 1 - page;
-                    if process == 0 {
+                    if process == 0 && self.in_file.is_none() {
                         state.fetched = is_ahead.then(|| Fetched {
                             page: other,
                             as_of,
@@ -419,6 +474,12 @@ impl Model<'_> {
                     let version = self.version(usize::from(page), position);
                     state.readers[process] = Reader::Has { page, version };
                     next.push(state);
+                    if let Some(page) = self
+                        .in_file
+                        .filter(|in_file| is_ahead || *in_file == usize::from(page))
+                    {
+                        next.extend(file::begin_install(state, self.version(page, position), as_of));
+                    }
                 }
                 if process != STARTUP && self.holds(Rule::BuffersAreMappedFirst) {
                     let mut state = state;
@@ -554,6 +615,7 @@ impl Model<'_> {
                     }
                 }
                 state.writer = Writer::Idle;
+                next.extend(self.install_buffer(state, page));
                 next.push(state);
             }
         }
@@ -596,10 +658,11 @@ fn logs(length: usize) -> Vec<Vec<Record>> {
 #[test]
 fn no_order_of_steps_leads_to_a_wrong_page() {
     for log in logs(2) {
-        for share_place in [false, true] {
+        for (in_file, share_place) in [(None, false), (None, true), (Some(0), false), (Some(1), true)] {
             let model = Model {
                 log: &log,
                 share_place,
+                in_file,
                 broken: None,
             };
             if let Err(steps) = model.explore() {
@@ -621,11 +684,32 @@ fn without_any_one_of_the_rules_a_page_is_wrong() {
         Rule::FetchedPagesAreChecked,
         Rule::ScansReadReplayedPositions,
     ];
-    for rule in rules {
+    assert_are_needed(&rules, None);
+}
+
+#[test]
+fn without_any_one_of_the_rules_for_files_a_page_is_wrong() {
+    let rules = [
+        Rule::FilesAreMarkedInDecisions,
+        Rule::FilesAreMarkedBeforeLookups,
+        Rule::InstallsLookAfterwards,
+        Rule::InstallsAwaitDecisions,
+        Rule::ReplayedPagesStayOutdated,
+        Rule::BuffersAreAsOfFinishedRecords,
+        Rule::InstallsExcludeReaders,
+        Rule::HeldPagesAreNotKept,
+        Rule::OutdatedPagesAreNotKept,
+    ];
+    assert_are_needed(&rules, Some(0));
+}
+
+fn assert_are_needed(rules: &[Rule], in_file: Option<usize>) {
+    for &rule in rules {
         let is_needed = |log: &Vec<Record>| {
             let model = Model {
                 log,
                 share_place: false,
+                in_file,
                 broken: Some(rule),
             };
             model.explore().is_err()
