@@ -2,9 +2,9 @@
 //!
 //! | the blocks | what happens at the start | what the completion reports |
 //! | --- | --- | --- |
-//! | are present, and needed later | `md.c` starts the I/O, which has a hold on their chunk | the pages with the right stamps |
+//! | are present | `md.c` starts the I/O, which has a hold on their chunk | the pages with the right stamps |
 //! | are absent, and needed later | they are requested from storage | no page |
-//! | are needed now, or are requested already | this process reads them, as in older versions | all pages |
+//! | are absent, and needed now or requested already | this process reads them, as in older versions | all pages |
 //!
 //! `WaitReadBuffers` (bufmgr.c 18.6) starts another read for the pages that were not reported, when it needs them. So a read
 //! stream has as many requests under way as it looks ahead, and only the session itself waits for storage, where it can be
@@ -111,14 +111,16 @@ pub unsafe extern "C-unwind" fn start(
             return start_in_file();
         }
         let is_needed_now = io_method == METHOD_SYNC || *io.cast::<u8>().add(FLAGS_AT) & SYNCHRONOUS != 0;
-        if !is_needed_now
-            && !shared::state().is_replica()
+        if !shared::state().is_replica()
             && let Some(target) = smgr::shared_target(reln, number)
         {
+            if is_needed_now {
+                read_ahead::before_read(target.fork, first);
+            }
             if start_if_present(target, blocks.clone(), start_in_file) {
                 return;
             }
-            if request_if_absent(target, blocks.clone()) {
+            if !is_needed_now && request_if_absent(target, blocks.clone()) {
                 take_back_costs(count);
                 return finish(io, reln, number, blocks, NO_PAGE);
             }
