@@ -1,9 +1,11 @@
 //! The limit on the WAL that may wait for the quorum before the sessions that write it are held back.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use types::Lsn;
 
+use super::lateness::Lateness;
 use super::log_limits;
 use crate::pg::session_signal;
 use crate::shared::{self, SharedState};
@@ -12,8 +14,6 @@ use crate::shared::{self, SharedState};
 const QUEUE_TIME: Duration = Duration::from_millis(3);
 /// How many bytes to allow at any speed. With less, the nodes would need a sync for each small message.
 const LEAST_BYTES: u64 = 128 << 10;
-/// Commits are late if they take more than this many times as long as the fastest batch.
-const LATE_FACTOR: u32 = 2;
 /// How often to keep the queue short for one period, to measure how long WAL takes when nothing is ahead of it.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// How often to measure the speed.
@@ -106,6 +106,7 @@ fn allowance(bytes_per_second: f64, latency: Duration) -> u64 {
 pub struct Backpressure {
     speed: Speed,
     latency: Latency,
+    lateness: Lateness,
     next_signals: Instant,
 }
 
@@ -115,6 +116,7 @@ impl Backpressure {
         Backpressure {
             speed: Speed::new(vdl, now),
             latency: Latency::new(now),
+            lateness: Lateness::default(),
             next_signals: now,
         }
     }
@@ -125,8 +127,9 @@ impl Backpressure {
     }
 
     /// Notes the latency of a batch for which commits have waited.
-    pub fn note_commits(&self, state: &SharedState, latency: Duration) {
-        let lateness = latency.saturating_sub(self.latency.least() * LATE_FACTOR);
+    pub fn note_commits(&mut self, state: &SharedState, latency: Duration, now: Instant) {
+        let pieces = state.counters.bulk_pieces.load(Ordering::Relaxed);
+        let lateness = self.lateness.of(latency, self.latency.least(), pieces, now);
         shared::add(&state.counters.commit_lateness_us, lateness.as_micros() as u64);
     }
 

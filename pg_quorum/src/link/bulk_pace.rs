@@ -1,8 +1,8 @@
 //! How a bulk load gives way to the commits of other sessions.
 //!
 //! A short queue bounds the delay of one commit, but a load that keeps it filled delays every commit. So a load rests after each
-//! piece of WAL, in proportion to how late commits have been meanwhile ([`super::backpressure`]). It does not rest if nobody
-//! commits, or if the nodes have room for both.
+//! piece of WAL, in proportion to how late commits have been meanwhile ([`super::lateness`]). It does not rest if nobody
+//! commits, or if commits take about as long as without it.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::pg::wait_event::WaitEvent;
 use crate::pg::{interrupts, server, wal};
 use crate::settings;
-use crate::shared::SharedState;
+use crate::shared::{self, SharedState};
 
 /// A transaction is a bulk load from this many bytes of WAL on.
 const BULK_BYTES: u64 = 4 << 20;
@@ -54,6 +54,7 @@ pub fn rest(shared: &SharedState, bytes: u64) {
         && !interrupts::is_pending()
         && let Some(earlier) = EARLIER_LATENESS.replace(Some(now))
     {
+        shared::add(&shared.counters.bulk_pieces, 1);
         let _waiting = WaitEvent::SyncRep.begin();
         std::thread::sleep(rest_time(
             now.saturating_sub(earlier),

@@ -92,6 +92,7 @@ pub fn wait_in_wal_write(shared: &SharedState, write_end: Lsn) {
     if !vdl.is_valid() || vdl >= needed {
         return;
     }
+    shared.wake_for_write(); // a commit has not done so yet
     let looks = shared.looks();
     let is_futile = || shared.looks() >= looks + 2 && shared.vdl() >= shared.shipped_to();
     let is_over = || is_left() || is_futile();

@@ -6,6 +6,7 @@ mod backpressure;
 pub mod bulk_pace;
 mod commit_delay;
 mod epoch_check;
+mod lateness;
 mod local_wal;
 pub mod log_limits;
 mod lost_writes;

@@ -107,6 +107,8 @@ pub struct Counters {
     pub commit_waits: AtomicU64,
     /// By how much all batches with commits together have taken longer than they may beside a bulk load.
     pub commit_lateness_us: AtomicU64,
+    /// How often bulk loads have looked at that.
+    pub bulk_pieces: AtomicU64,
     /// Writes that waited because the segments' index was too far behind.
     pub index_waits: AtomicU64,
     /// Pages of free space maps that were logged, and how often a round has logged all that had been written.
