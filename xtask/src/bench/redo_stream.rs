@@ -132,6 +132,11 @@ fn measure(bench: &Bench<'_>, recording: &Recording, name: &str, figures: &mut F
         material.wal_bytes / 1e6 / in_memory,
         "MB of WAL/s and core",
     )?;
+    figures.report(
+        &format!("{name}_node_wal"),
+        material.wal_bytes / 1e6 / one_core,
+        "MB of WAL/s and core",
+    )?;
     figures.compare(
         &format!("{name}_node_records"),
         records / one_core,
