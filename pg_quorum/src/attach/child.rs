@@ -41,6 +41,14 @@ async fn attach(settings: &AttachSettings, reporter: &Reporter) -> Result<()> {
     let local_control = read_control_file(settings)?;
     check_version(settings, &local_control.parsed)?;
     if settings.is_replica {
+        // A replica keeps no pages, whether or not this start succeeds.
+        warm::forget_whole();
+        make_room(
+            settings,
+            &Layout::new(&settings.pgdata, &local_control.parsed.facts()),
+            false,
+            reporter,
+        );
         return open_replica(settings, &local_control.parsed, stages, reporter).await;
     }
     open_as_writer(settings, &local_control, stages, reporter).await
@@ -60,12 +68,8 @@ async fn open_as_writer(
     let replica = replica_pages::take();
     let are_pages_good =
         whole_since.is_some() || replica.as_ref().is_some_and(|replica| replica.are_files_whole);
-    let identity = ComputeIdentity::load(&settings.pgdata).ok().flatten();
-    if cluster.contents == DirectoryContents::Cache
-        && let Some(volume) = identity.and_then(|identity| identity.volume)
-        && let Err(failure) = room::make(&layout, volume, are_pages_good, reporter)
-    {
-        reporter.log(failure.message);
+    if cluster.contents == DirectoryContents::Cache {
+        make_room(settings, &layout, are_pages_good, reporter);
     }
     let held = take(settings, &cluster, reporter).await?;
     drop(last_lease);
@@ -123,6 +127,16 @@ async fn open_as_writer(
     .await?;
     reporter.log(format!("{built} in {stages}"));
     Ok(())
+}
+
+/// Makes room in a directory that is a cache. After a failure, there may still be enough.
+fn make_room(settings: &AttachSettings, layout: &Layout, are_pages_good: bool, reporter: &Reporter) {
+    let identity = ComputeIdentity::load(&settings.pgdata).ok().flatten();
+    if let Some(volume) = identity.and_then(|identity| identity.volume)
+        && let Err(failure) = room::make(layout, volume, are_pages_good, reporter)
+    {
+        reporter.log(failure.message);
+    }
 }
 
 /// Refuses kinds of start that this version cannot attach.

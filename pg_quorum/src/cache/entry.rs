@@ -33,7 +33,8 @@ pub struct ChunkEntry {
     touched: AtomicU32,
     /// How often the chunk was used: [`ABSENT`], [`CAME`] or [`HOT`].
     usage: AtomicU32,
-    /// The insert LSN when a block was last written or installed: no block here reflects a record after it.
+    /// The insert LSN when a block was last written or installed: no block here reflects a record after it. Zero on a
+    /// replica, which sees only durable records.
     pub(super) written_at: AtomicU64,
     /// Blocks that exist only here.
     pub(super) local: [AtomicU64; 2],
@@ -474,6 +475,7 @@ impl ChunkEntry {
         add(&self.awaiting, from.awaiting);
         let added = from.bits & !self.in_file();
         keep_only(&self.kept, !from.bits);
+        keep_only(&self.outdated, !from.bits);
         self.stamps.copy_from(stamps, from.bits);
         add(&self.holes, from.holes & added);
         add(&self.bits, from.bits);

@@ -153,7 +153,9 @@ impl ChunkHold {
     pub fn set_kept(&self, block: u32, since: Lsn) {
         let (entry, bit) = (self.entry(), 1 << (block % BLOCKS_PER_CHUNK));
         self.set_present(block);
-        if load(&entry.kept) == 0 {
+        if load(&entry.kept) == 0 || !Lsn(entry.kept_since.load(Ordering::Acquire)).is_valid() {
+            // The pages of a void chunk stay void.
+            add(&entry.outdated, load(&entry.kept));
             entry.kept_since.store(since.0, Ordering::Release);
         } else {
             entry.kept_since.fetch_min(since.0, Ordering::AcqRel);

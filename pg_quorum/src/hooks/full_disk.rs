@@ -7,7 +7,8 @@
 //! filled the disk gets an error, and removes its files.
 //!
 //! A page's write happens under a hold on its chunk, which must not last while the process waits. Such a write fails at
-//! once if it may, and [`Target::write_held`](crate::pg::md_files::Target::write_held) tries it again.
+//! once if it may, and [`Target::write_held`](crate::pg::md_files::Target::write_held) tries it again. A replica does
+//! without the page.
 
 use std::ffi::c_int;
 use std::os::fd::BorrowedFd;

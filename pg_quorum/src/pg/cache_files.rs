@@ -258,13 +258,15 @@ fn segment_path(fork: RelFork, block: u32) -> PathBuf {
 /// # Errors
 /// The file system's error.
 pub fn set_length(fork: RelFork, file: u32, blocks: u32) -> io::Result<()> {
-    OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(layout().relation_file(fork, file))?
-        .set_len(u64::from(blocks) * BLOCK_SIZE as u64)
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    loop {
+        match options.open(layout().relation_file(fork, file)) {
+            Err(error)
+                if error.kind() == io::ErrorKind::StorageFull && make_room_in_tablespace(fork.rel.spc) => {}
+            opened => return opened?.set_len(u64::from(blocks) * BLOCK_SIZE as u64),
+        }
+    }
 }
 
 /// Creates a tablespace for a replica, in the data directory.
@@ -272,6 +274,7 @@ pub fn set_length(fork: RelFork, file: u32, blocks: u32) -> io::Result<()> {
 /// # Errors
 /// A directory or the link cannot be created.
 pub fn make_private_tablespace(spc: u32) -> pgdata::Result<()> {
+    keep_within_limits(|| false);
     pgdata::make_private_tablespace(layout(), spc)
 }
 

@@ -8,6 +8,7 @@ mod campaign;
 mod disks;
 mod frozen_nodes;
 mod full_node_disks;
+mod full_replica_disk;
 mod lost_writes;
 mod node_disks;
 mod stops;
