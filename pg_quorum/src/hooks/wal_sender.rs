@@ -9,8 +9,10 @@
 //!     |-- sent now ------|-- sent as the VDL advances --|
 //! ```
 
+use std::cell::Cell;
 use std::ffi::{c_char, c_int};
 use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 use pgrx::pg_sys::WalSndState;
 use pgrx::{PgSqlErrorCode, pg_guard, pg_sys};
@@ -38,6 +40,15 @@ const COPY_DATA: c_char = b'd' as c_char;
 /// The header of `XLogData`: this tag | start BE u64 | end of the server's WAL BE u64 | time BE i64.
 const WAL_DATA: u8 = b'w';
 const HEADER_BYTES: usize = 25;
+
+/// How long to wait for more durable WAL after a message.
+const LINGER: Duration = Duration::from_millis(3);
+/// A standby is behind if it has not replayed what was sent this long ago.
+const BEHIND_AFTER: Duration = Duration::from_millis(100);
+/// How long WAL gathers for such a standby after a message that was not full.
+const GATHERING: Duration = Duration::from_millis(20);
+/// Half of `MAX_SEND_SIZE` (walsender.c 15.18).
+const FULL_BYTES: usize = 64 << 10;
 
 /// The connection's own functions.
 static ORIGINALS: OnceLock<Methods> = OnceLock::new();
@@ -85,7 +96,12 @@ unsafe extern "C-unwind" fn put_message(kind: c_char, message: *const u8, bytes:
         && let Some(([WAL_DATA, fields @ ..], wal)) = message.split_first_chunk::<HEADER_BYTES>()
         && let ([start, _server_end, _time], _) = fields.as_chunks()
     {
-        return put_when_durable(Lsn(u64::from_be_bytes(*start)), wal);
+        let start = Lsn(u64::from_be_bytes(*start));
+        put_when_durable(start, wal);
+        if wal.len() < FULL_BYTES {
+            wait_for_more(start + wal.len() as u64);
+        }
+        return;
     }
     let put = originals().putmessage_noblock;
     // SAFETY: the caller's arguments.
@@ -109,6 +125,31 @@ fn put_when_durable(mut start: Lsn, mut wal: &[u8]) {
         // SAFETY: on the main thread of a walsender. If the connection is broken, its own next flush fails as well.
         unsafe { guarded(|| flush()) };
     }
+}
+
+/// Waits for the WAL after `sent`. The walsender's own wait would end at each local flush and each reply of the standby, although
+/// there is nothing to send before the VDL advances.
+fn wait_for_more(sent: Lsn) {
+    if is_standby_behind(sent) {
+        std::thread::sleep(GATHERING);
+    } else {
+        shared::state().wait_for_vdl(sent + 1, Some(LINGER), &|| false);
+    }
+}
+
+/// Whether the standby has no use for WAL at once, because it is paused or slow. False for a receiver that replays nothing.
+fn is_standby_behind(sent: Lsn) -> bool {
+    thread_local! {
+        /// A position that the standby has yet to replay, and when it was sent.
+        static AWAITED: Cell<Option<(Lsn, Instant)>> = const { Cell::new(None) };
+    }
+    // SAFETY: this walsender's own entry in shared memory, which no other process writes.
+    let replayed = Lsn(unsafe { (*pg_sys::MyWalSnd).apply });
+    let awaited = AWAITED
+        .get()
+        .filter(|(lsn, _)| replayed.is_valid() && replayed < *lsn);
+    AWAITED.set(awaited.or(Some((sent, Instant::now()))));
+    awaited.is_some_and(|(_, since)| since.elapsed() >= BEHIND_AFTER)
 }
 
 fn put_wal(start: Lsn, server_end: Lsn, wal: &[u8]) {

@@ -274,7 +274,7 @@ impl Worker {
             batch = self.reader.next_batch(server::written_lsn(), BATCH_BYTES)?;
         }
         let Some(batch) = batch else {
-            self.state.note_look(self.reader.end());
+            self.state.note_look(self.reader.end(), self.written_seen);
             return Ok(false);
         };
         let counters = &self.state.counters;

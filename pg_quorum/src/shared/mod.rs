@@ -386,11 +386,14 @@ impl SharedState {
         fence(Ordering::SeqCst);
     }
 
-    /// Notes that the link worker has looked for whole records after `shipped_to` and found none.
-    pub fn note_look(&self, shipped_to: Lsn) {
+    /// Notes that the link worker has looked for whole records after `shipped_to` and found none. That concerns only a process
+    /// that has written a part of a record.
+    pub fn note_look(&self, shipped_to: Lsn, written: Lsn) {
         self.shipped_to.store(shipped_to.0, Ordering::SeqCst);
         self.looks.fetch_add(1, Ordering::SeqCst);
-        self.wake_waiters();
+        if written > shipped_to {
+            self.wake_waiters();
+        }
     }
 
     /// Returns how often the link worker has found nothing to ship.

@@ -3,7 +3,8 @@
 
 use anyhow::Result;
 
-use super::figure::{Figures, median};
+use super::figure::Figures;
+use super::peers::Peer;
 use super::psql::pgbench;
 use super::setup::{Bench, Rig};
 use super::standby::Standby;
@@ -13,6 +14,9 @@ const CLIENTS: u32 = 4;
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     measure(bench, &bench.quorum()?, Standby::replica, "replica_cost", figures)?;
+    if !bench.options.peers.contains(&Peer::Standbys) {
+        return Ok(());
+    }
     measure(
         bench,
         &bench.plain()?,
@@ -46,7 +50,7 @@ fn measure<'a>(
         rounds.push([alone, following, paused]);
     }
     let [alone, following, paused] =
-        std::array::from_fn(|kind| median(rounds.iter().map(|round| round[kind]).collect()));
-    figures.compare(name, following, alone, "tps")?;
-    figures.compare(&format!("{name}_paused"), paused, alone, "tps")
+        std::array::from_fn(|kind| Vec::from_iter(rounds.iter().map(|round| round[kind])));
+    figures.compare_rounds(name, &following, &alone, "tps")?;
+    figures.compare_rounds(&format!("{name}_paused"), &paused, &alone, "tps")
 }
