@@ -12,6 +12,7 @@ use super::import::cluster_to_import;
 use super::kernel::bytes_below;
 use super::psql::pgbench;
 use super::setup::Bench;
+use crate::report;
 
 const CLIENTS: u32 = 8;
 const NODES: f64 = 6.0;
@@ -71,6 +72,12 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     };
     let cores = NODES.min(std::thread::available_parallelism()?.get() as f64);
     figures.report("restore_wal_size", wal_mb, "MB")?;
+    if all.seconds < 1.5 * pages.seconds {
+        report::detail(
+            "the WAL's time is lost in that of the snapshot: raise --wal-seconds, or lower --import-gb",
+        );
+        return Ok(());
+    }
     figures.report(
         "restore_wal",
         NODES * wal_mb / (all.seconds - pages.seconds) / cores,
