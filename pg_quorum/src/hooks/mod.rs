@@ -18,6 +18,7 @@ mod slots;
 pub mod smgr;
 mod sorted_builds;
 mod sparse_copy;
+mod standby_replies;
 mod statements;
 mod subscriptions;
 pub mod upstream;
@@ -124,6 +125,7 @@ fn find() -> Result<Vec<Patch>, ElfError> {
     patches.extend(promotion::find(&program)?);
     patches.extend(redo::find());
     patches.extend(upstream::find());
+    patches.extend(standby_replies::find());
     Ok(patches)
 }
 

@@ -46,7 +46,7 @@ const LINGER: Duration = Duration::from_millis(3);
 /// A standby is behind if it has not replayed what was sent this long ago.
 const BEHIND_AFTER: Duration = Duration::from_millis(100);
 /// How long WAL gathers for such a standby after a message that was not full.
-const GATHERING: Duration = Duration::from_millis(20);
+const GATHERING: Duration = Duration::from_millis(40);
 /// Half of `MAX_SEND_SIZE` (walsender.c 15.18).
 const FULL_BYTES: usize = 64 << 10;
 
