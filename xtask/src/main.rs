@@ -50,7 +50,7 @@ enum Task {
     /// Run the benchmarks, or only the named ones, and print each figure as a line of JSON.
     ///
     /// Example: cargo xtask bench commit --seconds 10 --json figures.json
-    Bench(bench::BenchOptions),
+    Bench(Box<bench::BenchOptions>),
     /// Build Debian packages into target/packages, with a directory for each version of PostgreSQL.
     ///
     /// Example: cargo xtask package --postgres 17

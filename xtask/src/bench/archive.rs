@@ -75,11 +75,13 @@ impl ArchivedRig<'_> {
         command
             .env("XDG_CONFIG_HOME", self.rig.root().join("run"))
             .stderr(std::process::Stdio::inherit());
-        Ok(serde_json::from_str(&capture(
-            command
-                .args(["--json", "--nodes", &nodes.join(",")])
-                .args(arguments),
-        )?)?)
+        command
+            .args(["--json", "--nodes", &nodes.join(",")])
+            .args(arguments);
+        // The exit status also stands for a gap, which a long outage leaves.
+        let output = command.output()?;
+        serde_json::from_slice(&output.stdout)
+            .with_context(|| format!("quorumctl {} failed ({})", arguments.join(" "), output.status))
     }
 
     /// Combines a metric of all nodes.

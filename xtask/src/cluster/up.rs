@@ -96,8 +96,9 @@ pub fn up(options: &UpOptions) -> Result<()> {
         certificates,
         last_volume: std::fs::read_to_string(directory.join(VOLUME_FILE)).ok(),
     };
-    start_servers(&layout, &tools, &servers)?;
+    // This comes first, because the defaults may be those of an earlier deployment on the same ports.
     tools.use_by_default(&servers[0])?;
+    start_servers(&layout, &tools, &servers)?;
     let (writers, replicas): (Vec<Server>, Vec<Server>) =
         servers.into_iter().partition(|server| !server.is_replica());
     print_result(
