@@ -45,7 +45,11 @@ impl CallError {
             | CallError::NotAllowed(_) => true,
             CallError::NotANode(_) | CallError::Incompatible(_) | CallError::Malformed(_) => false,
             CallError::Refused(refused) => match refused.reason {
-                Refusal::OwnerAlive | Refusal::NotStarted | Refusal::NoSpace | Refusal::OutOfRange => true,
+                Refusal::OwnerAlive
+                | Refusal::NotStarted
+                | Refusal::NoSpace
+                | Refusal::OutOfRange
+                | Refusal::Copying => true,
                 Refusal::LowerEpoch
                 | Refusal::Superseded
                 | Refusal::NotMember

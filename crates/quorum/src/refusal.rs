@@ -39,6 +39,8 @@ pub enum Refusal {
     NoSpace,
     /// The position is no longer held or not held yet, or the epoch's number is impossible.
     OutOfRange,
+    /// The position is after the copy of a database, which the segment is making. Retry as long as that takes.
+    Copying,
 }
 
 /// A refusal, with the information that the requester needs to act on it.

@@ -6,12 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
-use types::DatabaseKey;
+use types::{DatabaseKey, Lsn};
 
+use crate::link::log_limits;
 use crate::pg::nodes::{list_cells, text};
 use crate::pg::presence_file::{table, try_table};
 use crate::pg::{cache_files, report, wal};
 use crate::shared;
+
+const LOCK_MODE: pg_sys::LOCKMODE = pg_sys::AccessExclusiveLock as pg_sys::LOCKMODE;
 
 thread_local! {
     static MOVE: Cell<Option<Move>> = const { Cell::new(None) };
@@ -28,8 +31,8 @@ pub struct Move {
     from: DatabaseKey,
     to: DatabaseKey,
     is_carried: bool,
-    /// The new location is committed, and only the old location's files remain to be removed.
-    is_committed: bool,
+    /// The end of the commit of the new location. From then on, only the old location's files remain to be removed.
+    committed_at: Option<Lsn>,
 }
 
 impl Move {
@@ -58,7 +61,7 @@ impl Move {
                 from: key(old),
                 to: key(new),
                 is_carried: false,
-                is_committed: false,
+                committed_at: None,
             })
         }
     }
@@ -75,8 +78,18 @@ pub fn begin_move(planned: Move) {
     IS_MOVING.store(true, Ordering::Relaxed);
 }
 
-/// The command has succeeded.
+/// The command has succeeded. Absent pages must now be requested at an LSN that knows the new location. That LSN applies to
+/// the reads of all databases, so it is published only when the nodes have made the copy. Raises an ERROR if that wait is
+/// canceled.
 pub fn end_move(moved: Move) {
+    if let Some(committed_at) = MOVE.get().and_then(|planned| planned.committed_at) {
+        log_limits::wait_until_indexed(shared::state(), committed_at);
+        shared::state().raise_read_floor(committed_at);
+        // SAFETY: in a transaction; `before_commit` has taken this lock.
+        unsafe {
+            pg_sys::UnlockSharedObjectForSession(pg_sys::DatabaseRelationId, moved.to.db.into(), 0, LOCK_MODE)
+        }
+    }
     MOVE.set(None);
     table().remove_database(moved.from.db, Some(moved.from.spc));
 }
@@ -92,7 +105,7 @@ pub fn is_moving() -> bool {
 
 /// Runs before a commit. `movedb` (`dbcommands.c` 15.18) copies the database's files with their holes, and commits
 /// their new location in the middle of the command. From then on sessions read there. So what is present in the old
-/// location must be present in the new one, and what is absent must be requested at an LSN that knows the new location.
+/// location must be present in the new one. A lock keeps sessions out until [`end_move`], or until an abort releases it.
 pub fn before_commit() {
     let Some(mut planned) = MOVE.get().filter(|planned| !planned.is_carried) else {
         return;
@@ -100,21 +113,22 @@ pub fn before_commit() {
     planned.is_carried = true;
     MOVE.set(Some(planned));
     IS_MOVING.store(false, Ordering::Relaxed);
+    // SAFETY: in a transaction. `movedb` has the same lock, so this does not wait.
+    unsafe {
+        pg_sys::LockSharedObjectForSession(pg_sys::DatabaseRelationId, planned.to.db.into(), 0, LOCK_MODE)
+    }
     if let Err(full) = table().copy_database(planned.from, planned.to) {
         report::error(PgSqlErrorCode::ERRCODE_DISK_FULL, full.to_string(), |report| {
             report
         });
     }
-    let copied_at = wal::inserted_end();
-    wal::flush_inserted();
-    shared::state().raise_read_floor(copied_at);
 }
 
 /// Runs after a commit. A database that is being moved is now in its new location.
 pub fn after_commit() {
     CHANGED.set(None);
     if let Some(mut planned) = MOVE.get().filter(|planned| planned.is_carried) {
-        planned.is_committed = true;
+        planned.committed_at = Some(wal::last_commit_end());
         MOVE.set(Some(planned));
     }
 }
@@ -133,10 +147,12 @@ pub fn after_abort() {
         && let Some(table) = try_table()
         && planned.is_carried
     {
-        let gone = if planned.is_committed {
-            planned.from
-        } else {
-            planned.to
+        let gone = match planned.committed_at {
+            Some(committed_at) => {
+                shared::state().raise_read_floor(committed_at);
+                planned.from
+            }
+            None => planned.to,
         };
         table.remove_database(gone.db, Some(gone.spc));
     }

@@ -61,6 +61,13 @@ pub fn wait_before_statement(shared: &SharedState) {
     }
 }
 
+/// Waits until a write quorum has indexed `lsn`. Raises an ERROR when the statement is cancelled.
+pub fn wait_until_indexed(shared: &SharedState, lsn: Lsn) {
+    wait_cancellably(shared, |period, leave| {
+        shared.wait_for_indexed_lsn(lsn, period, leave)
+    });
+}
+
 /// Repeats `wait`, and processes interrupts in between, until it has reached what it waits for. `wait` receives a
 /// timeout and a function that tells it when to return early.
 fn wait_cancellably(shared: &SharedState, wait: impl Fn(Option<Duration>, &dyn Fn() -> bool) -> LogWait) {

@@ -36,6 +36,12 @@ pub fn bytes_of_this_process() -> u64 {
     unsafe { (&raw const pg_sys::pgWalUsage.wal_bytes).read_volatile() }
 }
 
+/// The end of this process's last commit record.
+pub fn last_commit_end() -> Lsn {
+    // SAFETY: a plain variable of this process.
+    Lsn(unsafe { pg_sys::XactLastCommitEnd })
+}
+
 /// Flushes all WAL that has been inserted so far. Does nothing during recovery.
 pub fn flush_inserted() {
     // SAFETY: on the main thread, outside critical sections; every process may flush.

@@ -210,6 +210,20 @@ impl SharedState {
         self.wait_until(|| self.unindexed_bytes() <= most_unindexed, timeout, interrupted)
     }
 
+    /// The same until a write quorum can serve pages as of `lsn`.
+    pub fn wait_for_indexed_lsn(
+        &self,
+        lsn: Lsn,
+        timeout: Option<Duration>,
+        interrupted: &dyn Fn() -> bool,
+    ) -> LogWait {
+        self.wait_until(
+            || self.indexed.load(Ordering::Acquire) >= lsn.0,
+            timeout,
+            interrupted,
+        )
+    }
+
     fn wait_until(
         &self,
         is_reached: impl Fn() -> bool,

@@ -22,6 +22,7 @@ impl From<Refusal> for v1::Refusal {
             Refusal::OtherStart => v1::Refusal::OtherStart,
             Refusal::NoSpace => v1::Refusal::NoSpace,
             Refusal::OutOfRange => v1::Refusal::OutOfRange,
+            Refusal::Copying => v1::Refusal::Copying,
         }
     }
 }
@@ -41,6 +42,7 @@ impl TryFrom<v1::Refusal> for Refusal {
             v1::Refusal::OtherStart => Refusal::OtherStart,
             v1::Refusal::NoSpace => Refusal::NoSpace,
             v1::Refusal::OutOfRange => Refusal::OutOfRange,
+            v1::Refusal::Copying => Refusal::Copying,
         })
     }
 }

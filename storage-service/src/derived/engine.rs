@@ -44,6 +44,8 @@ pub struct Engine {
     pub has_failed: AtomicBool,
     /// The reason why the store must be replaced with a copy of a peer's, if it must.
     pub damage: Mutex<Option<String>>,
+    /// Set while indexing waits for the copy of a database.
+    pub is_copying_database: AtomicBool,
     pub counters: Counters,
     pub unbuildable: UnbuildablePages,
     /// The end of a coalesced round.
@@ -139,6 +141,7 @@ impl Engine {
             stalled: Mutex::default(),
             has_failed: AtomicBool::new(false),
             damage: Mutex::default(),
+            is_copying_database: AtomicBool::new(false),
             counters: Counters::default(),
             unbuildable: UnbuildablePages::default(),
             round_end: Event::default(),

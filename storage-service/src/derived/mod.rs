@@ -438,6 +438,13 @@ impl Derived {
         self.settings.read_wait
     }
 
+    /// Whether indexing waits for the copy of a database, and no failure stops it. The copy itself begins only when a writer
+    /// has reported that it no longer reads below the record.
+    pub fn is_copying_database(&self) -> bool {
+        let is_copying = |engine: Arc<Engine>| engine.is_copying_database.load(Ordering::Relaxed);
+        self.engine().is_ok_and(is_copying) && self.stats().stalled.is_none()
+    }
+
     pub fn settings(&self) -> &DerivedSettings {
         &self.settings
     }

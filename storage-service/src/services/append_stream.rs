@@ -22,8 +22,8 @@ use crate::node::{NoAnswer, OpenSegment, Segments};
 use crate::segment::catch_up::MAX_MESSAGE_BYTES;
 use crate::segment::{AppendOutcome, ack_of};
 
-/// An index that was last reported as this close to the end of the log is not reported by itself again, because no writer waits
-/// for it.
+/// An index that was last reported as this close to the end of the log is not reported by itself again, because no load waits
+/// for it. The reply to the next heartbeat has it.
 const INDEX_NEARLY_THERE: u64 = 512 << 10;
 
 /// The reply to send, if any, or the reason why the stream ends.

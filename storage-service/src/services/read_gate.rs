@@ -15,6 +15,9 @@ use crate::derived::{Derived, DerivedError};
 use crate::log::LogView;
 use crate::node::{NoAnswer, OpenSegment, Segments};
 
+/// How long a read waits for the copy of a database before it is refused. The reader must learn the reason before it gives up.
+const COPY_WAIT: Duration = Duration::from_millis(500);
+
 /// Whether a request must name the started epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EpochRule {
@@ -128,10 +131,22 @@ impl Admission {
                 return Err(Refused::plain(Refusal::OutOfRange, message));
             }
         }
-        let indexed = derived.wait_indexed(at, patience).await;
-        if indexed >= at {
-            return Ok(indexed.min(self.visible_end()));
-        }
+        let mut left = patience;
+        let indexed = loop {
+            let wait = left.min(COPY_WAIT);
+            left -= wait;
+            let indexed = derived.wait_indexed(at, wait).await;
+            if indexed >= at {
+                return Ok(indexed.min(self.visible_end()));
+            }
+            if derived.is_copying_database() {
+                let message = format!("{at} was requested, but this node is copying a database at {indexed}");
+                return Err(Refused::plain(Refusal::Copying, message));
+            }
+            if left.is_zero() {
+                break indexed;
+            }
+        };
         let stalled = derived.stats().stalled;
         let because = stalled.map_or_else(String::new, |reason| format!(": {reason}"));
         Err(Refused::plain(

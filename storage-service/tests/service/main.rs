@@ -4,6 +4,7 @@
 mod authority;
 mod clones;
 mod cuts;
+mod database_copy;
 mod derived_copies;
 mod derived_damage;
 mod derived_image;

@@ -143,18 +143,17 @@ impl Archived {
             "DROP TABLESPACE other",
         ] {
             sql::execute(&mut client, statement);
-            // On a busy machine, a copy can take longer than the next statement would wait for a page.
-            let end = self
-                .cluster
-                .status()
-                .iter()
-                .map(|node| node.scl)
-                .max()
-                .unwrap_or(0);
-            wait_for("the log is indexed", PATIENCE, || {
-                self.cluster.status().iter().all(|node| node.indexed_lsn >= end)
-            });
         }
+        let end = self
+            .cluster
+            .status()
+            .iter()
+            .map(|node| node.scl)
+            .max()
+            .unwrap_or(0);
+        wait_for("the log is indexed", PATIENCE, || {
+            self.cluster.status().iter().all(|node| node.indexed_lsn >= end)
+        });
     }
 
     /// Restores the volume, and returns the new one.

@@ -238,7 +238,7 @@ impl Session {
         match refused.reason {
             Refusal::LowerEpoch => self.later_epoch(refused.promised, refused.owner.clone()),
             Refusal::NotStarted => End::NotStarted,
-            Refusal::OwnerAlive | Refusal::NoSpace | Refusal::OutOfRange => End::Failed {
+            Refusal::OwnerAlive | Refusal::NoSpace | Refusal::OutOfRange | Refusal::Copying => End::Failed {
                 message: refused.to_string(),
                 had_worked: false,
             },

@@ -35,7 +35,7 @@ pub(super) trait Question: Copy + Send + Sync {
     type Answer: Send;
     /// The size of the question. A segment is expected to take as long as it did for other questions of this size.
     fn blocks(&self) -> usize;
-    /// How long to keep asking one segment after the other.
+    /// How long to keep asking one segment after the other. It begins again while a segment copies a database.
     fn patience(&self) -> Duration;
     /// The number of pages in the answer.
     fn pages(answer: &Self::Answer) -> usize;
@@ -53,8 +53,14 @@ pub(super) enum SegmentFailure {
     Page(String),
 }
 
+impl SegmentFailure {
+    fn is_copying(&self) -> bool {
+        matches!(self, SegmentFailure::Call(CallError::Refused(refused)) if refused.reason == Refusal::Copying)
+    }
+}
+
 pub(super) async fn read<Q: Question>(reader: &PageReader, question: Q) -> Result<Q::Answer, PageError> {
-    let deadline = Instant::now() + question.patience();
+    let mut deadline = Instant::now() + question.patience();
     loop {
         let failures = match round(reader, question, deadline).await {
             Ok(answer) => return Ok(answer),
@@ -66,7 +72,9 @@ pub(super) async fn read<Q: Question>(reader: &PageReader, question: Q) -> Resul
         if let Some(message) = cannot_be_built(reader, &failures) {
             return Err(PageError::CannotBeBuilt(message));
         }
-        if Instant::now() + PAUSE >= deadline {
+        if failures.iter().any(|(_, failure)| failure.is_copying()) {
+            deadline = Instant::now() + question.patience();
+        } else if Instant::now() + PAUSE >= deadline {
             return Err(PageError::NoAnswer(describe(reader, &failures)));
         }
         tokio::time::sleep(PAUSE).await;

@@ -5,6 +5,7 @@
 //! safe from any cut. Then the copy is made inside the store and becomes the persisted state.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,12 +44,17 @@ pub fn carry_out(
     behind: Behind,
     cuts: u64,
 ) -> Result<(), DerivedError> {
+    engine.is_copying_database.store(true, Ordering::Relaxed);
     // After this, no other round is running, and no cut can undo the record.
-    if !wait_until_persisted(engine, record.end, cuts)? {
-        return Ok(());
-    }
-    let outcome = copy(engine, record, change, behind);
-    engine.state.write().round_target = None;
+    let outcome = match wait_until_persisted(engine, record.end, cuts) {
+        Ok(true) => {
+            let copied = copy(engine, record, change, behind);
+            engine.state.write().round_target = None;
+            copied
+        }
+        cut_or_stopped => cut_or_stopped.map(drop),
+    };
+    engine.is_copying_database.store(false, Ordering::Relaxed);
     outcome
 }
 

@@ -12,7 +12,7 @@ use client::{
 };
 use storage_service::node::{Condition, Node, NodeConfig};
 use storage_service::segment::Segment;
-use types::{Base, ComputeId, ContentItem, Lsn, Owner};
+use types::{Base, ComputeId, ContentItem, DatabaseKey, Lsn, Owner};
 use uuid::Uuid;
 use wal::RawRecord;
 
@@ -236,6 +236,12 @@ impl Writer {
     /// Writes one record that is as long as a WAL segment. Returns its end.
     pub fn write_a_wal_segment(&mut self) -> Lsn {
         let record = self.wal.logical_message(FACTS.wal_segment_bytes as usize);
+        self.append(record)
+    }
+
+    /// Writes the record that copies a database's files. Returns its end.
+    pub fn copy_database(&mut self, from: DatabaseKey, to: DatabaseKey) -> Lsn {
+        let record = self.wal.copy_database(from, to);
         self.append(record)
     }
 
