@@ -8,7 +8,7 @@ use proto::convert::{PeerQuestion, PullRequest};
 use proto::v1;
 use proto::v1::peer_server::Peer;
 use quorum::catch_up::Progress;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -20,6 +20,9 @@ use crate::segment::catch_up::CHUNK_BYTES;
 
 /// How many chunks to read ahead of the network.
 const CHUNKS_AHEAD: usize = 4;
+
+/// Limits the pulls that the process serves at a time. Each holds a thread of the pool in which Promise and Start run, too.
+static PULLS: Semaphore = Semaphore::const_new(64);
 
 /// The `Peer` gRPC service.
 pub struct PeerService {
@@ -89,7 +92,11 @@ impl Peer for PeerService {
             }
         };
         let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-        tokio::task::spawn_blocking(move || hand_out(&open.segment, &request, &sender));
+        let turn = PULLS.acquire().await.expect("the semaphore is never closed");
+        tokio::task::spawn_blocking(move || {
+            hand_out(&open.segment, &request, &sender);
+            drop(turn);
+        });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }
