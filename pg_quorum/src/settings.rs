@@ -17,8 +17,9 @@ use types::{BLOCK_SIZE, VolumeId};
 
 use crate::pg::config;
 use crate::pg::disks::Disk;
+use crate::pg::minor_release::Support;
 use crate::pg::report;
-use crate::pg::version::{self, MAJOR, NEWEST_TESTED_MINOR, OLDEST_MINOR};
+use crate::pg::version::{self, MAJOR, OLDEST_MINOR, TESTED_MINOR};
 use crate::pg::worker::needed_slots;
 
 static NODES: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
@@ -67,11 +68,6 @@ const HELD: [(&str, &str); 9] = [
 
 fn held() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
     HELD.iter().chain(version::HELD_SETTINGS)
-}
-
-/// The minor release of the running server.
-fn minor_release() -> u64 {
-    config::get_number("server_version_num") % 10_000
 }
 
 /// Whether the setting is forced, so that `ALTER SYSTEM` may not change it.
@@ -448,7 +444,7 @@ pub fn force() {
         ),
         Ok(_) => {}
     }
-    if !(OLDEST_MINOR..).contains(&minor_release()) {
+    if Support::of_this_server() == Support::TooOld {
         refuse(
             format!(
                 "pg_quorum requires PostgreSQL {MAJOR}.{OLDEST_MINOR} or a later {MAJOR} release, but this is {}",
@@ -530,11 +526,11 @@ pub fn explain_held() {
     }
 }
 
-/// Logs a warning if this server is newer than those that were tested.
+/// Logs a warning if this server's minor release is not the one that was tested.
 pub fn warn_of_untested_server() {
-    if minor_release() > NEWEST_TESTED_MINOR {
+    if let Support::Untested { advice } = Support::of_this_server() {
         pgrx::warning!(
-            "pg_quorum: redo was tested with PostgreSQL {MAJOR}.{NEWEST_TESTED_MINOR}, not with {}, whose WAL may differ; check for a newer version of pg_quorum",
+            "pg_quorum: redo was tested with PostgreSQL {MAJOR}.{TESTED_MINOR}, not with {}, whose WAL may differ; {advice}",
             config::get("server_version")
         );
     }

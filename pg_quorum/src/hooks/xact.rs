@@ -51,7 +51,7 @@ static NOTED: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
 static HANDLERS: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
 
 thread_local! {
-    /// The session's own `synchronous_commit`, while the window uses another value.
+    /// The session's own `synchronous_commit`, while the transaction's end uses another value.
     static SESSION_LEVEL: Cell<Option<c_int>> = const { Cell::new(None) };
     static SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
     static MUST_WAIT: Cell<bool> = const { Cell::new(false) };
@@ -118,6 +118,8 @@ unsafe extern "C-unwind" fn at_transaction_event(event: XactEvent::Type, _argume
                 wait_at_commit();
             }
             expect_end(COMMIT);
+            // The window may be missed: see `wait_if_window_was_missed`.
+            raise_commit_level();
         }
         XactEvent::XACT_EVENT_PRE_PREPARE => expect_end(TWO_PHASE),
         XactEvent::XACT_EVENT_COMMIT | XactEvent::XACT_EVENT_PREPARE => {
@@ -205,8 +207,8 @@ unsafe extern "C-unwind" fn open_window() {
 }
 
 /// Waits for the quorum after a commit that has not asked for the time, because a library had done so earlier
-/// (`GetCurrentTransactionStopTimestamp`, xact.c 17.12). Its own wait may have been canceled or left out, and it must not be
-/// acknowledged then. This protects the acknowledgement, but not visibility: other sessions may see the commit already.
+/// (`GetCurrentTransactionStopTimestamp`, xact.c 17.12). A signal that came before its own wait may have canceled that, and it
+/// must not be acknowledged then. Other sessions may see such a commit already, as with a stock synchronous standby.
 fn wait_if_window_was_missed() {
     if IN_WINDOW.load(Ordering::SeqCst) || ENDING.load(Ordering::SeqCst) != COMMIT {
         return;
@@ -224,13 +226,12 @@ fn wait_if_window_was_missed() {
     }
 }
 
-/// Closes the window if it is open, and raises the noted signals again.
+/// Closes the window if it is open, restores the session's level, and raises the noted signals again.
 fn close_window() {
     ENDING.store(NOTHING, Ordering::SeqCst);
     MUST_WAIT.set(false);
-    if IN_WINDOW.swap(false, Ordering::SeqCst)
-        && let Some(level) = SESSION_LEVEL.take()
-    {
+    IN_WINDOW.store(false, Ordering::SeqCst);
+    if let Some(level) = SESSION_LEVEL.take() {
         set_commit_level(level);
     }
     // Signals are also noted while a process waits for the quorum without a window.

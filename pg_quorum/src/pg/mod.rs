@@ -22,6 +22,7 @@ pub mod light_checkpoint;
 pub mod listeners;
 pub mod md;
 pub mod md_files;
+pub mod minor_release;
 pub mod nodes;
 pub mod patch;
 pub mod postmaster_death;
