@@ -1,5 +1,5 @@
 //! Replacements for the file functions that the main program imports: `pwrite`, `write`, `fsync`, `fdatasync`, `open`,
-//! `pread` and `fopen`.
+//! `pread`, `fopen` and `mkdir`.
 //!
 //! - Functions that write or create files make room when the disk is full ([`super::full_disk`]).
 //! - A `pwrite` from the WAL buffers always comes from `XLogWrite` (`xlog.c` 15.18). The link worker is woken for it
@@ -41,6 +41,7 @@ type Fdatasync = unsafe extern "C-unwind" fn(c_int) -> c_int;
 type Fsync = unsafe extern "C-unwind" fn(c_int) -> c_int;
 type Open = unsafe extern "C-unwind" fn(*const c_char, c_int, libc::mode_t) -> c_int;
 type Fopen = unsafe extern "C-unwind" fn(*const c_char, *const c_char) -> *mut libc::FILE;
+type Mkdir = unsafe extern "C-unwind" fn(*const c_char, libc::mode_t) -> c_int;
 type Pread = unsafe extern "C-unwind" fn(c_int, *mut c_void, size_t, off_t) -> ssize_t;
 
 /// The C library's functions, which the slots held originally.
@@ -73,7 +74,7 @@ pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
         ("write", write as Write as usize),
         ("fsync", fsync as Fsync as usize),
     ];
-    let mut patches = Vec::new();
+    let mut patches = program.replace_import("mkdir", mkdir as Mkdir as usize)?;
     let mut targets = [0; 7];
     for ((name, replacement), target) in replacements.into_iter().zip(&mut targets) {
         let (slots, held) = program.import_slots(name)?;
@@ -186,7 +187,8 @@ unsafe extern "C-unwind" fn fsync(fd: c_int) -> c_int {
 #[pg_guard]
 unsafe extern "C-unwind" fn open(path: *const c_char, flags: c_int, mode: libc::mode_t) -> c_int {
     // SAFETY: the caller passes a C string.
-    let name = unsafe { CStr::from_ptr(path) }.to_bytes();
+    let file = unsafe { CStr::from_ptr(path) };
+    let name = file.to_bytes();
     // SAFETY: a plain flag of this process.
     if unsafe { pg_sys::am_walsender } && flags & libc::O_ACCMODE == libc::O_RDONLY {
         refuse_base_backup(name);
@@ -208,12 +210,18 @@ unsafe extern "C-unwind" fn open(path: *const c_char, flags: c_int, mode: libc::
     let open = || unsafe { (originals().open)(path, flags, mode) };
     let fd = match flags & libc::O_CREAT {
         0 => open(),
-        _ => full_disk::open(Path::new(OsStr::from_bytes(name)), open),
+        _ => full_disk::create(file, open),
     };
     if fd >= 0 {
         wal_files::remember(fd, name);
     }
     fd
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn mkdir(path: *const c_char, mode: libc::mode_t) -> c_int {
+    // SAFETY: the caller's arguments, the first of which is a C string.
+    unsafe { full_disk::create(CStr::from_ptr(path), || libc::mkdir(path, mode)) }
 }
 
 /// Whether a session that opens the file is reading the state of a prepared transaction in order to end it. The state

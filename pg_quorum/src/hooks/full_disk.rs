@@ -10,8 +10,9 @@
 //! once if it may, and [`Target::write_held`](crate::pg::md_files::Target::write_held) tries it again. A replica does
 //! without the page.
 
-use std::ffi::c_int;
+use std::ffi::{CStr, OsStr, c_int};
 use std::os::fd::BorrowedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -73,15 +74,16 @@ pub fn write_all(fd: c_int, bytes: usize, write: impl Fn(usize) -> ssize_t) -> s
     done.cast_signed()
 }
 
-/// Calls `open`, and calls it again as long as a full disk has no room for the file's name and there is something to
-/// drop.
-pub fn open(path: &Path, open: impl Fn() -> c_int) -> c_int {
+/// Makes a system call that creates `path`, and repeats it as long as the disk is full and there is something to drop. The
+/// call returns a negative number if it fails.
+pub fn create(path: &CStr, call: impl Fn() -> c_int) -> c_int {
+    let path = Path::new(OsStr::from_bytes(path.to_bytes()));
     loop {
-        let fd = open();
+        let result = call();
         let error = errno();
-        if fd >= 0 || !says_full(error) || !make_room_at(path, ROOM_FOR_STREAMS) {
+        if result >= 0 || !says_full(error) || !make_room_at(path, ROOM_FOR_STREAMS) {
             set_errno(error);
-            return fd;
+            return result;
         }
     }
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use pgdata::{SLOTS_DIRECTORY, is_slot_name};
 use pgrx::pg_guard;
 
-use super::full_disk::set_errno;
+use super::full_disk::{self, set_errno};
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
 use crate::{link, shared};
@@ -69,7 +69,7 @@ unsafe extern "C-unwind" fn rename(from: *const c_char, to: *const c_char) -> c_
         }
     }
     // SAFETY: the caller's arguments.
-    unsafe { libc::rename(from, to) }
+    unsafe { full_disk::create(CStr::from_ptr(to), || libc::rename(from, to)) }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod disks;
 mod frozen_nodes;
 mod full_node_disks;
 mod full_replica_disk;
+mod full_server_disk;
 mod lost_writes;
 mod node_disks;
 mod stops;
