@@ -6,7 +6,7 @@ use client::{Attachment, Taken};
 use pgdata::{
     self, ComputeIdentity, DirectoryContents, Failure, ImportNote, Keep, Layout, PgdataError, Result,
 };
-use types::Base;
+use types::{Base, VolumeId};
 
 use super::control_file::{LocalControl, check_version, read_control_file};
 use super::import::import_cluster;
@@ -43,12 +43,12 @@ async fn attach(settings: &AttachSettings, reporter: &Reporter) -> Result<()> {
     if settings.is_replica {
         // A replica keeps no pages, whether or not this start succeeds.
         warm::forget_whole();
-        make_room(
-            settings,
-            &Layout::new(&settings.pgdata, &local_control.parsed.facts()),
-            false,
-            reporter,
-        );
+        if let Some(volume) = cached_volume(settings) {
+            let layout = Layout::new(&settings.pgdata, &local_control.parsed.facts());
+            // The writer may use the files that these links lead to.
+            pgdata::unlink_tablespaces(&layout)?;
+            room::make(&layout, volume, false, reporter);
+        }
         return open_replica(settings, &local_control.parsed, stages, reporter).await;
     }
     open_as_writer(settings, &local_control, stages, reporter).await
@@ -68,8 +68,10 @@ async fn open_as_writer(
     let replica = replica_pages::take();
     let are_pages_good =
         whole_since.is_some() || replica.as_ref().is_some_and(|replica| replica.are_files_whole);
-    if cluster.contents == DirectoryContents::Cache {
-        make_room(settings, &layout, are_pages_good, reporter);
+    if cluster.contents == DirectoryContents::Cache
+        && let Some(volume) = cached_volume(settings)
+    {
+        room::make(&layout, volume, are_pages_good, reporter);
     }
     let held = take(settings, &cluster, reporter).await?;
     drop(last_lease);
@@ -129,14 +131,9 @@ async fn open_as_writer(
     Ok(())
 }
 
-/// Makes room in a directory that is a cache. After a failure, there may still be enough.
-fn make_room(settings: &AttachSettings, layout: &Layout, are_pages_good: bool, reporter: &Reporter) {
-    let identity = ComputeIdentity::load(&settings.pgdata).ok().flatten();
-    if let Some(volume) = identity.and_then(|identity| identity.volume)
-        && let Err(failure) = room::make(layout, volume, are_pages_good, reporter)
-    {
-        reporter.log(failure.message);
-    }
+/// Returns the volume that the directory has been attached to.
+fn cached_volume(settings: &AttachSettings) -> Option<VolumeId> {
+    ComputeIdentity::load(&settings.pgdata).ok()??.volume
 }
 
 /// Refuses kinds of start that this version cannot attach.

@@ -204,7 +204,11 @@ pub async fn build_directory(
                     _ => Files::None,
                 };
                 stages.end("its state's begin");
-                let old_files = what_becomes_of_old_files(layout)?;
+                // A takeover that keeps its pages needs no room for them, and must not wait for a removal.
+                let old_files = match (&last_run.replica, keep) {
+                    (Some(_), Keep::Pages) => OldFiles::SetAside,
+                    _ => what_becomes_of_old_files(layout)?,
+                };
                 begin_cache(layout, keep)?;
                 pgdata::clear(layout, keep, old_files, attachment.volume)?;
                 stages.end("clearing");

@@ -44,8 +44,15 @@ impl CrowdedDisk {
 }
 
 /// Makes room on each disk that has too little. `are_pages_good` says whether the presence table can be trusted. If it
-/// cannot, all relation files are removed. Only for a directory whose files are a cache of `volume`.
-pub fn make(layout: &Layout, volume: VolumeId, are_pages_good: bool, reporter: &Reporter) -> Result<()> {
+/// cannot, all relation files are removed. Only for a directory whose files are a cache of `volume`. A failure is only
+/// logged, because there may still be enough room.
+pub fn make(layout: &Layout, volume: VolumeId, are_pages_good: bool, reporter: &Reporter) {
+    if let Err(failure) = try_make(layout, volume, are_pages_good, reporter) {
+        reporter.log(failure.message);
+    }
+}
+
+fn try_make(layout: &Layout, volume: VolumeId, are_pages_good: bool, reporter: &Reporter) -> Result<()> {
     for disk in disks(layout)? {
         if disk.has_room()? {
             continue;

@@ -22,7 +22,7 @@ use wal::{
     has_independent_pages,
 };
 
-use super::{databases, gist_mask};
+use super::{databases, masks};
 use crate::pg::patch::Patch;
 use crate::pg::presence_file::table;
 use crate::pg::{cache_files, redo, report, version};
@@ -52,7 +52,7 @@ pub fn find() -> Vec<Patch> {
         }));
     }
     let _ = ORIGINALS.set(originals);
-    patches.extend(gist_mask::find(&table[pg_sys::RmgrIds::RM_GIST_ID as usize]));
+    patches.extend(masks::find(table));
     patches
 }
 
@@ -185,9 +185,11 @@ fn begin_pages(shared: &SharedState, record: &Record<'_>) -> Result<bool, WalErr
         shared::add(&shared.counters.records_replayed, 1);
         return Ok(false);
     }
+    let undecided = EndDecisionOnError(shared, record.end);
     for (fork, page) in pages.iter().filter(|(_, page)| page.extends) {
         redo::extend_to(*fork, block(page));
     }
+    drop(undecided);
     shared.replay.pass_over(record.end, ids);
     for (fork, page) in &cached {
         redo::apply_to_buffer(record, *fork, block(page)).unwrap_or_else(|error| cannot_replay(&error));
@@ -199,6 +201,18 @@ fn begin_pages(shared: &SharedState, record: &Record<'_>) -> Result<bool, WalErr
     };
     shared::add(counter, 1);
     Ok(true)
+}
+
+/// Ends the decision for a record that has changed nothing, because an error is ending the startup process. Other processes
+/// wait for the decision, and would keep a stop from ending.
+struct EndDecisionOnError<'a>(&'a SharedState, Lsn);
+
+impl Drop for EndDecisionOnError<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.replay.pass_over(self.1, std::iter::empty());
+        }
+    }
 }
 
 fn on_replica(page: &PageEffect) -> Option<(RelFork, PageEffect)> {

@@ -191,6 +191,8 @@ pub fn release_at_exit(table: ChunkTable) {
     if held & EXCLUSIVE_HOLD == 0 {
         entry.release_shared();
     } else {
+        // A replica's install may not have checked its page yet.
+        entry.mark_all_outdated();
         entry.release_exclusive();
     }
 }

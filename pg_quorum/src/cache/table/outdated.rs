@@ -24,6 +24,12 @@ impl ChunkEntry {
         }
     }
 
+    pub(super) fn mark_all_outdated(&self) {
+        for word in &self.outdated {
+            word.store(u64::MAX, Ordering::SeqCst);
+        }
+    }
+
     fn is_current(&self, block: u32) -> bool {
         self.is_present(block) && !self.is_outdated(block)
     }
