@@ -14,6 +14,8 @@ const LOAD_LASTS: Duration = Duration::from_secs(2);
 pub struct Lateness {
     /// The mean latency while no load is running.
     usual: Duration,
+    /// The batches in that mean.
+    samples: u32,
     pieces: u64,
     loaded_until: Option<Instant>,
 }
@@ -25,7 +27,8 @@ impl Lateness {
             self.loaded_until = Some(now + LOAD_LASTS);
         }
         if self.loaded_until < Some(now) {
-            self.usual = (self.usual * (BATCHES - 1) + latency) / BATCHES;
+            self.samples = BATCHES.min(self.samples + 1);
+            self.usual = (self.usual * (self.samples - 1) + latency) / self.samples;
         }
         latency.saturating_sub(self.usual.mul_f64(TIMES_USUAL).max(fastest * TIMES_FASTEST))
     }
@@ -37,10 +40,10 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Returns the lateness of a slow batch after many such batches.
+    /// Returns the lateness of a slow batch after a few such batches.
     fn after_slow_batches(is_loaded: bool) -> Duration {
         let (mut lateness, now) = (Lateness::default(), Instant::now());
-        (1..10_000).fold(Duration::ZERO, |_, batch| {
+        (1..10).fold(Duration::ZERO, |_, batch| {
             lateness.of(5 * MS, MS, batch * u64::from(is_loaded), now)
         })
     }
