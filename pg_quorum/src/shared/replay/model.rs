@@ -7,7 +7,7 @@
 
 mod file;
 
-use std::collections::hash_map::Entry;
+use std::iter::successors;
 use std::ops::ControlFlow;
 
 use rustc_hash::FxHashMap;
@@ -221,30 +221,56 @@ impl Model<'_> {
         (1..=position).rev().find(changes).unwrap_or(0)
     }
 
-    /// Tries all orders of steps. The error has the steps that lead to a wrong page.
-    fn explore(&self) -> Result<(), Vec<State>> {
-        let mut previous: FxHashMap<State, State> = FxHashMap::default();
-        let mut open = vec![BEGIN];
-        previous.insert(BEGIN, BEGIN);
-        let mut next = Vec::new();
-        while let Some(state) = open.pop() {
+    /// Tries all orders of steps, and returns the number of states. The error has the fewest steps that lead to a wrong page,
+    /// or to a state from which redo cannot reach the end of the log.
+    fn explore(&self) -> Result<usize, Vec<State>> {
+        let mut states = vec![BEGIN];
+        let mut numbers = FxHashMap::from_iter([(BEGIN, 0_u32)]);
+        // For each state, those that lead to it. The first one is on a shortest way there.
+        let mut sources: Vec<Vec<u32>> = vec![Vec::new()];
+        let way_to = |number: usize, states: &[State], sources: &[Vec<u32>]| {
+            let before = |number: &usize| (*number > 0).then(|| sources[*number][0] as usize);
+            let mut way: Vec<State> = successors(Some(number), before)
+                .map(|number| states[number])
+                .collect();
+            way.reverse();
+            way
+        };
+        let (mut current, mut next) = (0, Vec::new());
+        while let Some(state) = states.get(current).copied() {
             if !self.is_right(&state) {
-                let mut steps = vec![state];
-                while steps[steps.len() - 1] != BEGIN {
-                    steps.push(previous[&steps[steps.len() - 1]]);
-                }
-                steps.reverse();
-                return Err(steps);
+                return Err(way_to(current, &states, &sources));
             }
             self.steps(&state, &mut next);
             for following in next.drain(..) {
-                if let Entry::Vacant(entry) = previous.entry(following) {
-                    entry.insert(state);
-                    open.push(following);
+                let number = *numbers.entry(following).or_insert_with(|| {
+                    states.push(following);
+                    sources.push(Vec::new());
+                    states.len() as u32 - 1
+                });
+                sources[number as usize].push(current as u32);
+            }
+            current += 1;
+        }
+        match self.find_dead_end(&states, &sources) {
+            Some(number) => Err(way_to(number, &states, &sources)),
+            None => Ok(states.len()),
+        }
+    }
+
+    /// Returns the first state from which no steps lead to the end of the log.
+    fn find_dead_end(&self, states: &[State], sources: &[Vec<u32>]) -> Option<usize> {
+        let is_end = |state: &State| usize::from(state.record) > self.log.len();
+        let mut can_end: Vec<bool> = states.iter().map(is_end).collect();
+        let mut open: Vec<usize> = (0..states.len()).filter(|number| can_end[*number]).collect();
+        while let Some(number) = open.pop() {
+            for &source in &sources[number] {
+                if !std::mem::replace(&mut can_end[source as usize], true) {
+                    open.push(source as usize);
                 }
             }
         }
-        Ok(())
+        can_end.iter().position(|can_end| !can_end)
     }
 
     /// Whether each valid buffer has the version that a standby's buffer has at this moment.
@@ -656,7 +682,8 @@ fn logs(length: usize) -> Vec<Vec<Record>> {
 }
 
 #[test]
-fn no_order_of_steps_leads_to_a_wrong_page() {
+fn no_order_of_steps_leads_to_a_wrong_page_or_a_deadlock() {
+    let mut states = 0;
     for log in logs(2) {
         for (in_file, share_place) in [(None, false), (None, true), (Some(0), false), (Some(1), true)] {
             let model = Model {
@@ -665,11 +692,12 @@ fn no_order_of_steps_leads_to_a_wrong_page() {
                 in_file,
                 broken: None,
             };
-            if let Err(steps) = model.explore() {
-                panic!("{log:?}: {steps:#?}");
-            }
+            states += model
+                .explore()
+                .unwrap_or_else(|steps| panic!("{log:?}: {steps:#?}"));
         }
     }
+    println!("{states} states");
 }
 
 #[test]
@@ -705,15 +733,19 @@ fn without_any_one_of_the_rules_for_files_a_page_is_wrong() {
 
 fn assert_are_needed(rules: &[Rule], in_file: Option<usize>) {
     for &rule in rules {
-        let is_needed = |log: &Vec<Record>| {
+        let counterexample = |log: &Vec<Record>| {
             let model = Model {
                 log,
                 share_place: false,
                 in_file,
                 broken: Some(rule),
             };
-            model.explore().is_err()
+            let steps = model.explore().err()?;
+            let last = *steps.last()?;
+            (!model.is_right(&last)).then_some((steps.len() - 1, last))
         };
-        assert!(logs(2).iter().any(is_needed), "{rule:?} is not needed");
+        let found = logs(2).iter().find_map(counterexample);
+        let (steps, last) = found.unwrap_or_else(|| panic!("{rule:?} is not needed"));
+        println!("without {rule:?}, a page is wrong after {steps} steps: {last:?}");
     }
 }
