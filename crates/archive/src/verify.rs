@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use types::Lsn;
 use uuid::Uuid;
 
-use crate::{ArchiveError, Result, VolumeArchive};
+use crate::{ArchiveError, Inventory, Result, VolumeArchive};
+
+/// How often to verify at most while snapshots keep expiring.
+const MAX_PASSES: u32 = 3;
 
 /// The outcome of a verification.
 #[derive(Debug, Default)]
@@ -32,12 +35,32 @@ impl Verification {
 
 impl VolumeArchive {
     /// Checks the files of all snapshots, and every record after the oldest one. `progress` gets the bytes that have been
-    /// read, and about how many there will be.
+    /// read, and about how many there will be. It begins again if a snapshot has expired meanwhile, and something was missing.
     ///
     /// # Errors
     /// The store fails, or has no snapshot. Damage is part of the result.
     pub async fn verify(&self, progress: &dyn Fn(u64, u64)) -> Result<Verification> {
-        let inventory = self.inventory().await?;
+        let mut inventory = self.inventory().await?;
+        let mut passes = 0;
+        loop {
+            passes += 1;
+            let found = self.verify_listed(&inventory, progress).await?;
+            if found.problems.is_empty() || passes == MAX_PASSES {
+                return Ok(found);
+            }
+            let listed = std::mem::replace(&mut inventory, self.inventory().await?).snapshots();
+            let remaining = inventory.snapshots();
+            if listed.iter().all(|snapshot| remaining.contains(snapshot)) {
+                return Ok(found);
+            }
+        }
+    }
+
+    async fn verify_listed(
+        &self,
+        inventory: &Inventory,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Verification> {
         let (snapshots, end) = (inventory.snapshots(), inventory.end());
         let oldest = snapshots.first().ok_or(ArchiveError::NoSnapshot)?;
         let total = inventory
@@ -79,7 +102,7 @@ impl VolumeArchive {
                 continue;
             }
             read = snapshot.log_from;
-            let mut records = self.records(&inventory, read..inventory.reach(read));
+            let mut records = self.records(inventory, read..inventory.reach(read));
             while let Some(run) = found.note(records.next_run().await)?.flatten() {
                 let end = run.places().last().map_or(read, |last| last.end);
                 found.wal_bytes += end.bytes_since(read);

@@ -1,4 +1,4 @@
-//! A store that is away, members that are replaced, and a volume that is idle.
+//! A store that is away or refuses, members that are replaced, a volume that is idle, and snapshots that expire.
 
 use std::fs::{self, Permissions};
 use std::io::{Read, Write};
@@ -13,6 +13,7 @@ use pg_quorum_tests::ports::free_ports;
 use pg_quorum_tests::{is_full, members, sql, wait_for};
 
 use crate::archived::{Archived, PATIENCE, entries, execute, folder, now, value};
+use crate::s3::{S3Server, SECRET};
 
 /// Runs `work` while the nodes cannot enter the archive's folder.
 fn while_away(archive: &Path, work: impl FnOnce()) {
@@ -221,4 +222,85 @@ fn another_member_steps_in_for_one_whose_snapshots_fail() {
     });
     assert!(links.is_file());
     archived.run("archive verify");
+}
+
+#[test]
+fn nodes_report_a_store_that_refuses_them_and_outlast_one_that_hangs() {
+    let Some(weed) = deployment::seaweedfs() else {
+        assert!(!is_full(), "SeaweedFS is not installed: see docs/backup.md");
+        return println!("SeaweedFS is not installed: skipped");
+    };
+    let (s3, port) = (S3Server::start(&weed), free_ports(6));
+    let mut archived = Archived::start("archive-refusing", &s3.place("backups", SECRET), "");
+    execute(&archived.cluster.server, "CREATE TABLE t (a int)");
+    let restart = |archived: &mut Archived, place: &str| {
+        for node in 0..6 {
+            let flags = format!(
+                "--archive {place} --archive-delay 1 --metrics=127.0.0.1:{}",
+                port + node as u16
+            );
+            archived.cluster.kill_node(node);
+            archived
+                .cluster
+                .start_node_with(node, &flags.split(' ').map(str::to_owned).collect());
+        }
+        execute(&archived.cluster.server, "INSERT INTO t VALUES (1)");
+    };
+    for (place, words) in [
+        (s3.place("backups", "wrong"), "does not accept the credentials"),
+        (s3.place("absent", SECRET), "does not exist"),
+    ] {
+        restart(&mut archived, &place);
+        archived.wait_until(&format!("problem LIKE '%{words}%'"));
+        assert!(metric(port, "archive_problem").contains(&1));
+    }
+    restart(&mut archived, &s3.place("backups", SECRET));
+    archived
+        .wait_until("problem IS NULL AND bytes > 0 AND archived_at BETWEEN oldest_restore_time AND now()");
+    s3.while_frozen(|| {
+        execute(&archived.cluster.server, "INSERT INTO t VALUES (1)");
+        archived.wait_until("lag > '3 s'");
+        execute(&archived.cluster.server, "INSERT INTO t VALUES (1)");
+    });
+    archived.wait_until_archived();
+    archived.wait_until("gaps = 0");
+    assert_eq!(
+        value(&archived.attach(&archived.restore("")), "SELECT sum(a) FROM t"),
+        "5"
+    );
+}
+
+#[test]
+fn what_has_expired_is_deleted_and_the_rest_can_be_restored() {
+    let folder = folder();
+    let flags = "--archive-snapshot-seconds 1 --test-archive-seconds 1";
+    let mut archived = Archived::start("archive-expiry", &folder.path().to_string_lossy(), flags);
+    let (server, own) = (
+        &archived.cluster.server.clone(),
+        folder.path().join(&archived.volume),
+    );
+    execute(server, "CREATE TABLE t AS SELECT generate_series(1, 50000) a");
+    archived.wait_until_archived();
+    let (early, first_wal) = (now(server), entries(&own.join("wal")).remove(0));
+    let has_expired = format!("SELECT oldest_restore_time > '{early}' FROM quorum.archive");
+    wait_for("the first snapshot and its WAL have expired", PATIENCE, || {
+        archived.force_round();
+        archived.wait_until_archived();
+        value(server, &has_expired) == "t" && !first_wal.exists()
+    });
+    archived.run("archive verify");
+    // With that retention, a snapshot could expire while it is restored.
+    let usual = archived.node_flags[..archived.node_flags.len() - 2].to_vec();
+    for node in 0..6 {
+        archived.cluster.kill_node(node);
+        archived.cluster.start_node_with(node, &usual);
+    }
+    archived.assert_refused(
+        &format!("volume restore --time {early}"),
+        "before the first snapshot",
+    );
+    assert_eq!(
+        value(&archived.attach(&archived.restore("")), "SELECT count(*) FROM t"),
+        "50000"
+    );
 }

@@ -95,24 +95,18 @@ fn with_folder(seed: u64) {
 }
 
 fn with_s3(s3: &S3Server, seed: u64) {
-    let place = |bucket: &str, secret: &str| {
-        format!(
-            "s3://{bucket}/a/b --archive-credentials {}",
-            s3.credentials(secret).display()
-        )
-    };
     let mut archived = start(
         "archive-s3",
         &format!(
             "{} --archive-key {}",
-            place("backups", SECRET),
+            s3.place("backups", SECRET),
             s3.key().display()
         ),
     );
     for (place, words) in [
-        (place("backups", "wrong"), "does not accept the credentials"),
-        (place("absent", SECRET), "does not exist"),
-        (place("backups", SECRET), "is encrypted with the key"),
+        (s3.place("backups", "wrong"), "does not accept the credentials"),
+        (s3.place("absent", SECRET), "does not exist"),
+        (s3.place("backups", SECRET), "is encrypted with the key"),
     ] {
         archived.assert_refused(&format!("volume restore --from {place}"), words);
         archived.assert_refused(

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use deployment::Account;
+use deployment::{Account, Signal, kill};
 use pg_quorum_tests::scratch::Scratch;
 use pg_quorum_tests::wait_for;
 
@@ -115,8 +115,23 @@ impl S3Server {
         server
     }
 
+    /// Runs `work` while the server accepts connections, but answers nothing.
+    pub fn while_frozen(&self, work: impl FnOnce()) {
+        kill(self.process.id(), Signal::STOP);
+        work();
+        kill(self.process.id(), Signal::CONT);
+    }
+
+    /// Returns the URL of a bucket, and the flag for the credentials.
+    pub fn place(&self, bucket: &str, secret: &str) -> String {
+        format!(
+            "s3://{bucket}/a/b --archive-credentials {}",
+            self.credentials(secret).display()
+        )
+    }
+
     /// Writes a file for `--archive-credentials`.
-    pub fn credentials(&self, secret: &str) -> PathBuf {
+    fn credentials(&self, secret: &str) -> PathBuf {
         let path = self.scratch.path().join(secret);
         let text = format!(
             "AWS_ENDPOINT=http://127.0.0.1:{}\nAWS_ALLOW_HTTP=true\nAWS_ACCESS_KEY_ID=test\nAWS_SECRET_ACCESS_KEY={secret}\n",

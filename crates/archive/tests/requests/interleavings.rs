@@ -170,3 +170,21 @@ fn a_reader_finds_the_wal_of_parts_that_are_replaced() {
         [end.to_string()]
     );
 }
+
+#[test]
+fn a_verification_does_not_miss_what_expires_while_it_runs() {
+    let world = World::after_three_weeks(None);
+    let (before, mut context) = (world.objects(), Context::from_waker(Waker::noop()));
+    for requests in 1.. {
+        world.set_objects(&before);
+        let archive = world.open();
+        let mut verifying = archive.verify(&|_, _| {}).boxed_local();
+        if (0..requests).any(|_| verifying.poll_unpin(&mut context).is_ready()) {
+            return assert!(requests > 10);
+        }
+        block_on(deleter(&world)(world.open()));
+        assert!(world.objects().len() < before.len());
+        let problems = block_on(verifying).unwrap().problems;
+        assert!(problems.is_empty(), "after {requests} requests: {problems:?}");
+    }
+}

@@ -38,6 +38,10 @@ pub struct ArchiveOptions {
     #[arg(long, value_name = "URL")]
     #[serde(default)]
     restore_from: Vec<String>,
+    /// Test only: use this retention in place of --archive-days.
+    #[arg(long, value_name = "SECONDS")]
+    #[serde(skip)]
+    test_archive_seconds: Option<u64>,
 }
 
 impl ArchiveOptions {
@@ -85,7 +89,7 @@ impl ArchiveOptions {
         let settings = archive.map(|archive| ArchiveSettings {
             archive,
             delay,
-            retention: Duration::from_secs(days * DAY_SECONDS),
+            retention: Duration::from_secs(self.test_archive_seconds.unwrap_or(days * DAY_SECONDS)),
             snapshot_period,
         });
         let restore_from = self
