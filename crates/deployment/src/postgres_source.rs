@@ -94,6 +94,11 @@ impl PostgresSource {
     }
 }
 
+/// Returns the place for the unpacked source of a third-party extension, by its name in `CREATE EXTENSION`.
+pub fn extension_source(name: &str) -> PathBuf {
+    target_directory().join("extension-source").join(name)
+}
+
 /// Returns the program that runs regression tests, from the server's development package.
 ///
 /// # Errors

@@ -13,7 +13,7 @@ use deployment::{Binaries, PostgresSource, capture, debian_release, distribution
 use types::PgMajor;
 
 use super::packages::listed_versions;
-use super::repository::Repository;
+use super::repository::{Repository, extract_source};
 use super::{stock_output, unpacked};
 use crate::report;
 
@@ -46,17 +46,8 @@ pub fn prepare_postgres_source(binaries: &Binaries) -> Result<PostgresSource> {
     };
     fs::create_dir_all(draft.libraries())?;
     let (repository, version) = download(binaries.major, &source.version, scratch.path())?;
-    // apt has checked the hashes.
-    capture(
-        Command::new("dpkg-source")
-            .args(["--no-check", "--no-copy", "-q", "--extract"])
-            .arg(
-                scratch
-                    .path()
-                    .join(format!("postgresql-{}_{version}.dsc", binaries.major)),
-            )
-            .arg(draft.tree()),
-    )?;
+    let description = format!("postgresql-{}_{version}.dsc", binaries.major);
+    extract_source(&scratch.path().join(description), &draft.tree())?;
     build_libraries(binaries, &draft)?;
     if !version.starts_with(&format!("{}-", source.minor_release())) {
         report::detail(&format!(

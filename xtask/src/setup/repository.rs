@@ -97,6 +97,17 @@ impl Repository {
     }
 }
 
+/// Unpacks a downloaded source package, given by its `.dsc` file, into a new directory.
+///
+/// # Errors
+/// `dpkg-source` fails.
+pub fn extract_source(description: &Path, directory: &Path) -> Result<()> {
+    let mut command = Command::new("dpkg-source");
+    // apt has checked the hashes.
+    command.args(["--no-check", "--no-copy", "-q", "--extract"]);
+    capture(command.arg(description).arg(directory)).map(drop)
+}
+
 fn directory(release: &str) -> PathBuf {
     target_directory().join("apt").join(release)
 }

@@ -90,7 +90,7 @@ const OF_ALL_VERSIONS: [&str; 2] = ["packages", "versions"];
 /// The system suites that also run on the major versions that are not the distribution's.
 const SHARE: [&str; 6] = ["burn", "majors", "redo", "regress", "replicas", "wal"];
 /// System suites that run PostgreSQL's own regression tests.
-const NEED_POSTGRES_SOURCE: [&str; 3] = ["recovery", "redo", "regress"];
+const NEED_POSTGRES_SOURCE: [&str; 4] = ["extensions", "recovery", "redo", "regress"];
 
 /// Returns all suites for one major version.
 pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {

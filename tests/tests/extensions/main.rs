@@ -2,7 +2,10 @@
 //!
 //! `tests/extensions/NAME.sql` creates tables and indexes with the extension NAME. The queries after the line `--
 //! check` read them. A stock server and a compute both run the file and must give the same answers: immediately,
-//! without local pages, and after the machine has burned down. The result is written to `docs/extensions.md`.
+//! without local pages, and after the machine has burned down. Both also run the extension's own regression tests.
+//! The result is written to `docs/extensions.md`.
+
+mod own_tests;
 
 use std::fmt::Write as _;
 use std::fs;
@@ -15,6 +18,8 @@ use postgres::{Client, SimpleQueryMessage};
 
 /// Extensions that a server must load when it starts.
 const PRELOADED: [&str; 3] = ["pg_cron", "pglogical", "pgaudit"];
+/// The same for the extensions' own tests, which have hung beside pglogical, also on a stock server.
+const PRELOADED_FOR_OWN_TESTS: [&str; 2] = ["pg_cron", "pgaudit"];
 
 struct Extension {
     name: String,
@@ -124,10 +129,10 @@ fn run(client: &mut Client, statement: &str) -> Result<String, String> {
     Ok(text)
 }
 
-fn preloaded(server: &Server, first: &str) -> Settings {
+fn preloaded(server: &Server, first: &str, others: &[&str]) -> Settings {
     let directory = server.binaries.pg_config("--pkglibdir").expect("pg_config");
     let is_installed = |name: &&&str| directory.join(format!("{name}.so")).exists();
-    let others = PRELOADED.iter().filter(is_installed).copied();
+    let others = others.iter().filter(is_installed).copied();
     let names: Vec<&str> = [first]
         .into_iter()
         .filter(|name| !name.is_empty())
@@ -144,6 +149,8 @@ struct Row {
     version: Option<String>,
     /// The answers of a stock server, or the reason why there are none.
     expected: Result<Vec<String>, String>,
+    /// Which of the extension's own tests pass on a stock server. `None` without its source.
+    own_tests: Option<Vec<bool>>,
     /// The first difference.
     difference: Option<String>,
 }
@@ -161,6 +168,31 @@ impl Row {
         }
     }
 
+    /// Runs the extension's own tests. Each one that passes on a stock server must pass.
+    fn compare_own_tests(&mut self, server: &Server) {
+        let Some(expected) = &self.own_tests else { return };
+        let found = own_tests::run(server, &self.extension.name).unwrap_or_default();
+        let fails = |index: &usize| expected[*index] && found.get(*index) != Some(&true);
+        if let Some(index) = (0..expected.len()).find(fails) {
+            self.difference
+                .get_or_insert(format!("in script {} of its own tests", index + 1));
+        }
+    }
+
+    fn own_tests_result(&self) -> String {
+        match &self.own_tests {
+            None if self.expected.is_ok() => "no source".to_owned(),
+            Some(scripts) if !scripts.is_empty() => {
+                format!(
+                    "{} of {}",
+                    scripts.iter().filter(|passed| **passed).count(),
+                    scripts.len()
+                )
+            }
+            _ => "-".to_owned(),
+        }
+    }
+
     fn result(&self) -> String {
         match (&self.version, &self.expected, &self.difference) {
             (None, ..) => "not installed".to_owned(),
@@ -174,7 +206,8 @@ impl Row {
 fn ask_stock_server(cluster: &Cluster, stock: &Server) -> Vec<Row> {
     stock.initdb(&[]).expect("initdb");
     stock.trust_loopback().expect("write pg_hba.conf");
-    let settings = Settings::local(stock.port, &cluster.layout.sockets()).and(&preloaded(stock, ""));
+    let settings =
+        Settings::local(stock.port, &cluster.layout.sockets()).and(&preloaded(stock, "", &PRELOADED));
     stock.configure(&settings).expect("write postgresql.conf");
     stock.start().unwrap_or_else(|error| panic!("{error:#}"));
     let ask = |extension: Extension| {
@@ -184,13 +217,21 @@ fn ask_stock_server(cluster: &Cluster, stock: &Server) -> Vec<Row> {
             Some(_) => extension.load(stock).and_then(|()| extension.answers(stock)),
         };
         Row {
+            own_tests: None,
             extension,
             version,
             expected,
             difference: None,
         }
     };
-    let rows = extensions().into_iter().map(ask).collect();
+    let mut rows: Vec<Row> = extensions().into_iter().map(ask).collect();
+    stock.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    let settings = preloaded(stock, "", &PRELOADED_FOR_OWN_TESTS);
+    stock.configure(&settings).expect("write postgresql.conf");
+    stock.start().unwrap_or_else(|error| panic!("{error:#}"));
+    for row in rows.iter_mut().filter(|row| row.expected.is_ok()) {
+        row.own_tests = own_tests::run(stock, &row.extension.name);
+    }
     stock.stop(ShutdownMode::Immediate).expect("pg_ctl stop");
     rows
 }
@@ -205,7 +246,7 @@ fn what_extensions_keep_is_what_a_stock_server_keeps() {
     };
     let mut rows = ask_stock_server(&cluster, &stock);
     cluster.make_cluster();
-    let settings = preloaded(&cluster.server, "pg_quorum");
+    let settings = preloaded(&cluster.server, "pg_quorum", &PRELOADED);
     cluster
         .server
         .configure(&settings)
@@ -227,6 +268,14 @@ fn what_extensions_keep_is_what_a_stock_server_keeps() {
     cluster.start_server();
     rows.iter_mut()
         .for_each(|row| row.compare(&cluster.server, "on a new machine"));
+    check_everything(&cluster.server);
+    let tiny = preloaded(&cluster.server, "pg_quorum", &PRELOADED_FOR_OWN_TESTS)
+        .with("shared_buffers", "4MB")
+        .with("pg_quorum.cache_size", "8MB");
+    cluster.server.configure(&tiny).expect("write postgresql.conf");
+    cluster.restart_without_cache();
+    rows.iter_mut()
+        .for_each(|row| row.compare_own_tests(&cluster.server));
     let version = sql::value(&mut cluster.connect(), "SHOW server_version");
     let version = version.split(' ').next().expect("a number");
     let table = table(&rows, version);
@@ -235,7 +284,20 @@ fn what_extensions_keep_is_what_a_stock_server_keeps() {
     fs::create_dir_all(path.parent().expect("a parent")).expect("make docs/");
     fs::write(&path, &table).expect("write docs/extensions.md");
     assert!(rows.iter().all(|row| row.difference.is_none()), "{table}");
-    check_everything(&cluster.server);
+    let has_own_tests = |row: &Row| {
+        row.own_tests
+            .as_ref()
+            .is_some_and(|scripts| scripts.contains(&true))
+    };
+    assert!(
+        rows.iter().any(has_own_tests),
+        "make installcheck has run nothing"
+    );
+    let has_run = |row: &Row| row.extension.name == "rum" && row.expected.is_ok();
+    assert!(
+        rows.iter().any(has_run),
+        "RUM is missing, the only one that logs new pages as deltas"
+    );
 }
 
 fn table(rows: &[Row], server: &str) -> String {
@@ -244,11 +306,20 @@ fn table(rows: &[Row], server: &str) -> String {
          `cargo xtask test extensions` writes this page. This run used PostgreSQL {server}. It creates data with each extension\n\
          (`tests/extensions`), and compares the answers of a compute with those of a stock server: immediately, without local pages,\n\
          and on a new machine.\n\n\
-         | extension | version | result |\n| --- | --- | --- |\n"
+         If there is a source, from Debian or in `target/extension-source/NAME`, both servers also run the extension's own regression\n\
+         tests, the compute with a tiny cache. The last column counts the scripts that pass on the stock server. Each of them must pass\n\
+         on the compute, too.\n\n\
+         | extension | version | result | own tests |\n| --- | --- | --- | --- |\n"
     );
     for row in rows {
         let version = row.version.as_deref().unwrap_or("-");
-        let _ = writeln!(text, "| {} | {version} | {} |", row.extension.name, row.result());
+        let _ = writeln!(
+            text,
+            "| {} | {version} | {} | {} |",
+            row.extension.name,
+            row.result(),
+            row.own_tests_result()
+        );
     }
     text.push_str(
         "\nThese extensions are refused by name, because they keep data in files of their own or write the files of tables directly:\n\
