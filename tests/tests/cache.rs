@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use deployment::{Settings, ShutdownMode};
+use deployment::{Settings, ShutdownMode, Signal, kill};
 use pg_quorum_tests::checks::{assert_same_dump, check_everything, dump};
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::eviction::{self, cache};
@@ -76,6 +76,39 @@ fn the_cache_and_its_files_stay_within_the_limit() {
     let used = disk_usage(&cluster.server.pgdata.join("base").join(oid));
     assert!(used < limit + (6 << 20), "the files take {used} bytes of disk");
     check_everything(&cluster.server);
+}
+
+/// Freeing a chunk's blocks can take the disk a tenth of a second. Here the process that does it takes forever.
+#[test]
+fn commits_do_not_wait_for_pages_to_be_dropped() {
+    let plan = Plan {
+        settings: eviction::few_buffers(),
+        ..Plan::default()
+    };
+    let cluster = Cluster::start_with("cache-shrinks", plan);
+    let mut client = cluster.connect();
+    eviction::prepare(&mut client);
+    sql::execute(
+        &mut client,
+        "CREATE TABLE t AS SELECT x FROM filler, generate_series(1, 5); CHECKPOINT",
+    );
+    let dropper = cluster.worker("pg_quorum cache");
+    kill(dropper, Signal::STOP);
+    let limit = Settings::default().with("pg_quorum.cache_size", format!("{CACHE_MB}MB"));
+    cluster.server.configure(&limit).expect("write postgresql.conf");
+    sql::execute(&mut client, "SELECT pg_reload_conf()");
+    // The link worker has had several turns by then.
+    for _ in 0..20 {
+        sql::execute(
+            &mut client,
+            "SELECT pg_logical_emit_message(true, '', ''), pg_sleep(0.05)",
+        );
+    }
+    assert_eq!(cache(&mut client, "pages_dropped"), 0);
+    kill(dropper, Signal::CONT);
+    wait_for("the cache is within its limit", Duration::from_secs(30), || {
+        cache(&mut client, "cached") <= CACHE_MB << 20
+    });
 }
 
 /// Command IDs, combo command IDs and the like are not in any record.

@@ -50,6 +50,7 @@ fn whoever_writes_much_waits_for_the_quorum_and_can_be_cancelled() {
         "DO 'BEGIN FOR i IN 1..300000 LOOP UPDATE t SET value = i WHERE ctid = ''(0,1)''; \
              INSERT INTO empty VALUES (i, repeat(''x'', 100)); END LOOP; END'",
         "SELECT count(pg_logical_emit_message(true, '', repeat('x', 500))) FROM generate_series(1, 100000)",
+        "CREATE INDEX ON t (id, numbers)",
         "CREATE INDEX ON t USING gin (numbers)",
         "CREATE INDEX ON t USING gist (place)",
     ] {

@@ -9,7 +9,7 @@ use pg_quorum_tests::cluster::Cluster;
 use pg_quorum_tests::ports::free_ports;
 use pg_quorum_tests::{sql, wait_for};
 
-use crate::group::{Group, PATIENCE, is_true, log, start, wait_until};
+use crate::group::{Group, PATIENCE, is_true, log, psql, start, wait_until};
 
 fn promote(replica: &Server) {
     let mut pg_ctl = replica.account.command(replica.binaries.postgres("pg_ctl"));
@@ -62,6 +62,38 @@ fn pg_ctl_promote_takes_the_volume_with_commits_that_did_not_wait() {
     let said = group.order(&group.cluster.server.name()).expect("nothing to do");
     assert!(said.contains("is the writer"), "{said}");
     assert_eq!(group.takeovers(), 1);
+}
+
+#[test]
+fn of_two_replicas_that_are_promoted_together_one_is_the_writer_in_the_end() {
+    let group = Group::start("two-orders", &[0, 0]);
+    sql::execute(&mut group.cluster.connect(), "UPDATE t SET a = 1");
+    for replica in &group.replicas {
+        let mut pg_ctl = replica.account.command(replica.binaries.postgres("pg_ctl"));
+        capture(pg_ctl.args(["promote", "--no-wait", "-D"]).arg(&replica.pgdata)).expect("pg_ctl promote");
+    }
+    // The second order may be carried out after the first.
+    let leads =
+        "NOT pg_is_in_recovery() AND (SELECT count(*) = 2 FROM quorum.replicas WHERE state = 'streaming')";
+    wait_for(
+        "a promoted replica commits, and the others follow",
+        PATIENCE,
+        || {
+            let commits =
+                |server: &Server| psql(server, &server.uri(), "UPDATE t SET a = 2 WHERE a = 1").is_ok();
+            group
+                .replicas
+                .iter()
+                .any(|server| is_true(server, leads) && commits(server))
+        },
+    );
+    group
+        .servers()
+        .for_each(|server| wait_until(server, "a = 2 FROM t"));
+    let is_writer = |server: &&Server| is_true(server, "NOT pg_is_in_recovery()");
+    wait_for("there is one writer", PATIENCE, || {
+        group.servers().filter(is_writer).count() == 1
+    });
 }
 
 #[test]

@@ -61,10 +61,5 @@ impl Drop for ClusterOnDisks {
 
 /// Returns the run's random numbers, which follow from its seed. The seed is printed.
 pub fn random() -> StdRng {
-    let given = std::env::var("PG_QUORUM_TEST_SEED").ok();
-    let seed = given.map_or_else(rand::random, |text| {
-        text.parse().expect("PG_QUORUM_TEST_SEED is a number")
-    });
-    println!("PG_QUORUM_TEST_SEED={seed}");
-    StdRng::seed_from_u64(seed)
+    StdRng::seed_from_u64(pg_quorum_tests::seed())
 }
