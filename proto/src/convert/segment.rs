@@ -235,11 +235,11 @@ mod tests {
 
     #[test]
     fn every_refusal_round_trips_and_an_unknown_one_is_an_error() {
-        for number in 1..=10 {
+        for number in 1..=11 {
             let wire = v1::Refusal::try_from(number).unwrap();
             assert_eq!(v1::Refusal::from(Refusal::try_from(wire).unwrap()), wire);
         }
-        for number in [0, 11, -1] {
+        for number in [0, 12, -1] {
             let refused = v1::Refused {
                 reason: number,
                 ..v1::Refused::default()
