@@ -10,9 +10,6 @@ use pg_quorum_tests::ledger::Ledger;
 use pg_quorum_tests::{is_full, sql, wait_for};
 use postgres::Client;
 
-/// The rows of each of three bulk loads. Together they write several times `pg_quorum.max_unindexed_wal`.
-const LOAD_ROWS: u32 = 400_000;
-
 #[test]
 fn data_is_intact_after_every_shutdown_mode() {
     let cluster = Cluster::start("shutdown-modes");
@@ -270,6 +267,7 @@ fn a_dump_is_the_same_after_pgdata_is_deleted() {
 /// load, they do not lag on the first attempt.
 #[test]
 fn a_fast_stop_while_the_writing_of_wal_is_held_back_ends() {
+    const ROWS: u32 = 400_000;
     let cluster = Cluster::start("stop-held-back");
     let mut client = cluster.connect();
     let allow = |client: &mut Client, unindexed: &str| {
@@ -285,7 +283,7 @@ fn a_fast_stop_while_the_writing_of_wal_is_held_back_ends() {
     let mut is_held_back = false;
     for _ in 0..if is_full() { 20 } else { 3 } {
         allow(&mut client, "1GB");
-        load_three_tables(&cluster, LOAD_ROWS);
+        load_three_tables(&cluster, ROWS);
         allow(&mut client, "1MB");
         is_held_back = (0..50).any(|_| {
             sql::execute(&mut client, "SELECT pg_logical_emit_message(false, 'x', 'x')");
@@ -302,12 +300,12 @@ fn a_fast_stop_while_the_writing_of_wal_is_held_back_ends() {
     cluster.start_server();
     // A clean stop has logged the sequence's position.
     let next = sql::value(&mut cluster.connect(), "SELECT nextval('load_1_id_seq')");
-    assert_eq!(next, (LOAD_ROWS + 1).to_string());
+    assert_eq!(next, (ROWS + 1).to_string());
 }
 
 #[test]
 fn fast_stops_right_after_bulk_loads_end() {
-    let (rounds, rows) = if is_full() { (30, LOAD_ROWS) } else { (1, 50_000) };
+    let (rounds, rows) = if is_full() { (30, 1_300_000) } else { (1, 50_000) };
     let cluster = Cluster::start("stops-after-loads");
     for _ in 0..rounds {
         load_three_tables(&cluster, rows);
