@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | `CHECK_FOR_INTERRUPTS` of a session that writes much | the link worker's allowance | any interrupt; the session looks again |
 //! | before a statement that writes | `pg_quorum.max_unshipped_wal`, `pg_quorum.max_unindexed_wal` | cancel and termination |
+//! | the end of a database's move | the index has the copy | cancel and termination |
 //! | `XLogWrite`, under the WAL write lock | as much as the local log and a start can take | the end of the link only |
 
 use std::time::Duration;
