@@ -1,6 +1,6 @@
 //! A replica keeps its pages when it takes over.
 //!
-//! Its files stay in place, except for those of tablespaces, which a writer has elsewhere. Their pages are *kept*, as after a
+//! Its files stay in place, and those of tablespaces move to their recorded locations. Their pages are *kept*, as after a
 //! crash (`crate::cache`, module `kept`), with the end P of the last record that redo has finished in place of the checkpoint.
 //!
 //! The pages that change most often are outdated in the files, and current only in shared buffers. So the postmaster copies
@@ -29,7 +29,7 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use client::Attachment;
-use pgdata::{BLOCKS_PER_FILE, Built, DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, Layout};
+use pgdata::{BLOCKS_PER_FILE, Built, Layout};
 use types::{BLOCK_SIZE, Lsn, RelFork};
 
 use super::report::Reporter;
@@ -76,9 +76,7 @@ pub fn save(buffers: &LeftBuffers) {
     }
     let are_files_whole = warm::is_replica_whole(cache_files::layout());
     let stays_in_file = |(fork, block): (RelFork, u32)| {
-        are_files_whole
-            && [DEFAULT_TABLESPACE, GLOBAL_TABLESPACE].contains(&fork.rel.spc)
-            && presence_file::table().is_left_current(fork, block)
+        are_files_whole && presence_file::table().is_left_current(fork, block)
     };
     let began = Instant::now();
     let most_pages = settings::cache_size_pages().map_or(u64::MAX, |limit| limit - limit / SPARE_DIVISOR);

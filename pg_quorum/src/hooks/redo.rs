@@ -114,14 +114,14 @@ fn cannot_replay(error: &dyn std::fmt::Display) -> ! {
     )
 }
 
-/// Creates tablespaces inside the data directory, because the writer's locations may be in use on this machine. Copies a
+/// Creates tablespaces in private directories, because the writer's locations may be in use on this machine. Copies a
 /// database with its holes.
 fn begin_directory(shared: &SharedState, record: &Record<'_>) -> Result<bool, WalError> {
     let mut effects = Effects::default();
     effects.read(record, &RedoContext::default())?;
     match effects.meta.first() {
-        Some(MetaChange::TablespaceCreated { spc, .. }) => {
-            if let Err(failure) = cache_files::make_private_tablespace(*spc) {
+        Some(MetaChange::TablespaceCreated { spc, location }) => {
+            if let Err(failure) = cache_files::make_private_tablespace(*spc, location.clone()) {
                 report::fatal(
                     PgSqlErrorCode::ERRCODE_IO_ERROR,
                     format!("could not create tablespace {spc}: {failure}"),

@@ -269,13 +269,13 @@ pub fn set_length(fork: RelFork, file: u32, blocks: u32) -> io::Result<()> {
     }
 }
 
-/// Creates a tablespace for a replica, in the data directory.
+/// Creates a tablespace for a replica. `location` is the writer's.
 ///
 /// # Errors
 /// A directory or the link cannot be created.
-pub fn make_private_tablespace(spc: u32) -> pgdata::Result<()> {
+pub fn make_private_tablespace(spc: u32, location: bytes::Bytes) -> pgdata::Result<()> {
     keep_within_limits(|| false);
-    pgdata::make_private_tablespace(layout(), spc)
+    pgdata::make_private_tablespace(layout(), spc, location)
 }
 
 /// Forgets those relations of a database whose files were removed without the storage manager. Call this only while the

@@ -1,9 +1,14 @@
 //! A new writer keeps the pages that it had cached as a replica, unless the log has changed them.
 
-use deployment::{Server, Settings};
+use std::path::Path;
+use std::time::Duration;
+
+use deployment::{Account, Server, Settings};
 use pg_quorum_tests::cluster::Plan;
+use pg_quorum_tests::disk::LoopDisk;
 use pg_quorum_tests::ledger::Ledger;
 use pg_quorum_tests::replica::{content, counter};
+use pg_quorum_tests::scratch::Scratch;
 use pg_quorum_tests::{sql, wait_for};
 
 use crate::group::{Group, PATIENCE, is_true, log, start, wait_until};
@@ -117,6 +122,60 @@ fn a_planned_takeover_keeps_the_local_files_and_the_changed_buffers() {
     wait_until(&group.replicas[0], "cached = 0 FROM quorum.cache");
     assert!(kept_pages(&hand_over(&mut group)) < PAGES / 5);
     assert_eq!(sum(&second, "early"), SUM);
+}
+
+/// No buffer is copied, so only the files can have the pages.
+#[test]
+fn a_takeover_keeps_the_files_of_tablespaces_on_every_disk() {
+    let account = Account::for_servers().expect("an account");
+    let scratch = Scratch::new(&account, "cache-tablespaces-disk");
+    let disk = LoopDisk::mount(&account, &scratch.path().join("disk"), 200);
+    let mut group = start_group("cache-tablespaces", 0, &[]);
+    let (first, second) = (group.cluster.server.uri(), group.replicas[0].uri());
+    let near = group.cluster.layout.root.join("near");
+    account.create_dir(&near).expect("create a directory");
+    let spaces = [
+        ("near", near.as_path()),
+        ("far", disk.path()),
+        ("inside", Path::new("")),
+    ];
+    for (name, location) in spaces {
+        let location = location.display();
+        run(
+            &first,
+            &format!(
+                "SET allow_in_place_tablespaces = on; CREATE TABLESPACE {name} LOCATION '{location}'; \
+            CREATE TABLE {name} WITH (fillfactor = 10) TABLESPACE {name} AS {ROWS}"
+            ),
+        );
+    }
+    // The first replica has replayed the creation of the tablespaces. The second one finds them at its attach.
+    for (round, (writer, replica)) in [(&first, &second), (&second, &first)].into_iter().enumerate() {
+        group.wait_until_all_follow();
+        run(
+            replica,
+            "ALTER SYSTEM SET pg_quorum.takeover_cache_time = 0; SELECT pg_reload_conf()",
+        );
+        let expected = SUM + round as u64;
+        assert_eq!(spaces.map(|(table, _)| sum(replica, table)), [expected; 3]);
+        // The replica notes the disks of new tablespaces once a second.
+        std::thread::sleep(Duration::from_secs(3));
+        for (table, _) in spaces {
+            run(
+                writer,
+                &format!("UPDATE {table} SET a = a + 1 WHERE a >= {PAGES}"),
+            );
+        }
+        let successor = hand_over(&mut group);
+        for (table, _) in spaces {
+            assert_is_cached(&successor, table, expected + 1);
+        }
+        let location = "SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname = 'far'";
+        assert_eq!(
+            Path::new(&sql::value(&mut group.cluster.connect(), location)),
+            disk.path()
+        );
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@
 use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
+use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
@@ -17,10 +18,10 @@ use types::{
 };
 use wal::ControlFile;
 
-use super::clear::{PRIVATE_TABLESPACES, read_directory, remove_tree};
+use super::clear::{read_directory, remove_tree, unlink_tablespace};
+use super::private_tablespace;
 use super::reconcile::{self, Tablespace};
 use super::state_files::{Origin, origins_to_file, with_crc};
-use crate::OWN_DIRECTORY;
 use crate::compute::{is_marked, mark_tablespace, unlink_former_user};
 use crate::failure::{Failure, Result};
 use crate::layout::{BLOCKS_PER_FILE, Layout, SLRU_PAGES_PER_FILE};
@@ -35,7 +36,7 @@ pub enum TablespacePlace {
     InPlace,
     /// In a subdirectory of this directory, named after the tablespace's OID.
     Below(PathBuf),
-    /// In the data directory, because another compute may use the recorded locations on the same machine.
+    /// In directories of its own, because another compute may use the recorded locations on the same machine.
     Private,
 }
 
@@ -260,6 +261,7 @@ impl<'a> Builder<'a> {
         if let TablespacePlace::AsRecorded(id) = &self.place {
             reconcile::remove_tablespaces(self.layout, &self.tablespaces, *id)?;
         }
+        private_tablespace::remove_inner_files(self.layout)?;
         reconcile::remove_others(self.layout, &volume, &self.tablespaces)?;
         for database in &self.databases {
             make_database(self.layout, database)?;
@@ -379,7 +381,11 @@ fn make_tablespace(layout: &Layout, place: &TablespacePlace, tablespace: &Tables
     let location = match place {
         TablespacePlace::InPlace => None,
         TablespacePlace::Below(directory) => Some(directory.join(tablespace.spc.to_string())),
-        TablespacePlace::Private => Some(private_location(tablespace.spc)),
+        TablespacePlace::Private => Some(private_tablespace::choose_location(
+            layout,
+            tablespace.spc,
+            recorded_location(tablespace),
+        )),
         TablespacePlace::AsRecorded(_) => recorded_location(tablespace),
     };
     let version_directory = link.join(layout.version_directory());
@@ -409,27 +415,20 @@ fn make_tablespace(layout: &Layout, place: &TablespacePlace, tablespace: &Tables
     }
 }
 
-/// The location of a private tablespace, as seen from the link to it.
-fn private_location(spc: u32) -> PathBuf {
-    let own = Path::new("..").join(OWN_DIRECTORY);
-    own.join(PRIVATE_TABLESPACES).join(spc.to_string())
-}
-
-/// Creates a tablespace that is private to this data directory, or leaves it as it is.
+/// Creates a tablespace that is private to this data directory, or leaves it as it is. `location` is the recorded one.
 ///
 /// # Errors
 /// If a directory or the link cannot be created.
-pub fn make_private_tablespace(layout: &Layout, spc: u32) -> Result<()> {
+pub fn make_private_tablespace(layout: &Layout, spc: u32, location: Bytes) -> Result<()> {
     let link = layout.join(format!("pg_tblspc/{spc}"));
     if link.join(layout.version_directory()).is_dir() {
         return Ok(());
     }
-    remove_tree(&link)?;
-    let location = Bytes::new();
+    unlink_tablespace(layout, &link)?;
     make_tablespace(layout, &TablespacePlace::Private, &Tablespace { spc, location })
 }
 
-/// Leaves a tablespace as it is if it is where it should be, and creates it again otherwise.
+/// Leaves a tablespace as it is if it is where it should be, and creates it again otherwise. A replica's files move there.
 fn keep_tablespace(layout: &Layout, place: &TablespacePlace, tablespace: &Tablespace) -> Result<()> {
     let link = layout.join(format!("pg_tblspc/{}", tablespace.spc));
     let is_there = match recorded_location(tablespace) {
@@ -439,8 +438,35 @@ fn keep_tablespace(layout: &Layout, place: &TablespacePlace, tablespace: &Tables
     if is_there && link.join(layout.version_directory()).is_dir() {
         return Ok(());
     }
+    let private = private_tablespace::location_of(layout, &link);
     remove_tree(&link)?;
-    make_tablespace(layout, place, tablespace)
+    let made = make_tablespace(layout, place, tablespace);
+    let Some(private) = private else {
+        return made;
+    };
+    let moved = made.and_then(|()| move_files(layout, &private, place, tablespace));
+    remove_tree(&private).and(moved)
+}
+
+/// Moves the files in the location `from` into a new, empty tablespace. It stays empty if it is on another mount.
+fn move_files(layout: &Layout, from: &Path, place: &TablespacePlace, tablespace: &Tablespace) -> Result<()> {
+    let link = layout.join(format!("pg_tblspc/{}", tablespace.spc));
+    let [from, to] = [from, &link].map(|location| location.join(layout.version_directory()));
+    if !from.is_dir() {
+        return Ok(());
+    }
+    let mark = |directory: &Path| match (place, recorded_location(tablespace)) {
+        (TablespacePlace::AsRecorded(volume), Some(location)) => {
+            mark_tablespace(&layout.join(""), &location, directory, *volume)
+        }
+        _ => Ok(()),
+    };
+    // The mark comes first: after a crash, files without it would count as another cluster's.
+    mark(&from)?;
+    match fs::rename(&from, &to) {
+        Err(error) if error.kind() == ErrorKind::CrossesDevices => mark(&to),
+        other => other.map_err(Failure::file("move", &from)),
+    }
 }
 
 /// Returns the tablespace's location, or `None` if it is in PGDATA.
@@ -659,8 +685,8 @@ mod tests {
         builder.accept(tablespace(&location)).unwrap();
         builder.accept(control_file()).unwrap();
         builder.finish().unwrap();
-        make_private_tablespace(&layout, 16400).unwrap();
-        make_private_tablespace(&layout, 16500).unwrap();
+        make_private_tablespace(&layout, 16400, Bytes::new()).unwrap();
+        make_private_tablespace(&layout, 16500, Bytes::new()).unwrap();
         for spc in ["16400", "16500"] {
             let link = layout.join("pg_tblspc").join(spc);
             assert!(link.is_symlink() && link.join(layout.version_directory()).is_dir());
@@ -668,6 +694,83 @@ mod tests {
         assert!(!location.exists());
         clear(&layout, Keep::Nothing, OldFiles::Remove, VolumeId::random()).unwrap();
         assert!(!layout.join("pg_quorum/tablespaces").exists());
+    }
+
+    /// Builds a directory with one tablespace, and one page in it. Returns the path of that page's file.
+    fn build_with_tablespace(
+        layout: &Layout,
+        location: &Path,
+        place: TablespacePlace,
+        files: Files,
+    ) -> PathBuf {
+        let mut fork = fork(16384, ForkNumber::Main);
+        fork.rel.spc = 16400;
+        make_directories(layout).unwrap();
+        let mut builder = Builder::new(layout, place, files);
+        builder.accept(tablespace(location)).unwrap();
+        builder
+            .accept(ContentItem::RelationSize { fork, blocks: 1 })
+            .unwrap();
+        builder.accept(control_file()).unwrap();
+        builder.finish().unwrap();
+        layout.relation_file(fork, 0)
+    }
+
+    /// A mount that no temporary directory is on.
+    fn on_another_mount() -> tempfile::TempDir {
+        tempfile::tempdir_in("/dev/shm").unwrap()
+    }
+
+    #[test]
+    fn a_takeover_moves_a_private_tablespace_to_its_location_unless_that_has_come_to_another_mount() {
+        for (root, exists_early, is_kept) in [
+            (tempfile::tempdir().unwrap(), true, true),
+            (tempfile::tempdir().unwrap(), false, true),
+            (on_another_mount(), true, true),
+            (on_another_mount(), false, false),
+        ] {
+            let (pgdata, volume) = (tempfile::tempdir().unwrap(), VolumeId::random());
+            let (layout, location) = (Layout::of_tests(pgdata.path()), root.path().join("ts"));
+            if exists_early {
+                fs::create_dir(&location).unwrap();
+            }
+            let file = build_with_tablespace(&layout, &location, TablespacePlace::Private, Files::None);
+            let private = fs::canonicalize(layout.join("pg_tblspc/16400")).unwrap();
+            fs::write(&file, [7; BLOCK_SIZE]).unwrap();
+            clear(&layout, Keep::Pages, OldFiles::SetAside, volume).unwrap();
+            build_with_tablespace(
+                &layout,
+                &location,
+                TablespacePlace::AsRecorded(volume),
+                Files::OfACrash,
+            );
+            assert_eq!(fs::read_link(layout.join("pg_tblspc/16400")).unwrap(), location);
+            assert_eq!(
+                fs::read(&file).unwrap(),
+                [if is_kept { 7 } else { 0 }; BLOCK_SIZE]
+            );
+            assert!(is_marked(
+                &location,
+                &location.join(layout.version_directory()),
+                volume
+            ));
+            assert!(!private.exists());
+        }
+    }
+
+    #[test]
+    fn a_replica_removes_its_own_files_in_a_location_but_a_copy_of_its_directory_does_not() {
+        let (root, location) = (tempfile::tempdir().unwrap(), on_another_mount());
+        let [original, copy] = ["original", "copy"].map(|name| Layout::of_tests(&root.path().join(name)));
+        let file = build_with_tablespace(&original, location.path(), TablespacePlace::Private, Files::None);
+        make_directories(&copy).unwrap();
+        let target = fs::read_link(original.join("pg_tblspc/16400")).unwrap();
+        std::os::unix::fs::symlink(target, copy.join("pg_tblspc/16400")).unwrap();
+        crate::unlink_tablespaces(&copy).unwrap();
+        assert!(file.exists());
+        assert_eq!(read_directory(location.path()).unwrap().len(), 1);
+        crate::unlink_tablespaces(&original).unwrap();
+        assert_eq!(read_directory(location.path()).unwrap().len(), 0);
     }
 
     /// The volume's tablespace was dropped. Another cluster now uses its location, with a directory of the same name.

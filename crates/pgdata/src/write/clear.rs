@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use types::VolumeId;
 use uuid::Uuid;
 
+use super::private_tablespace;
 use crate::OWN_DIRECTORY;
 use crate::compute::is_marked;
 use crate::failure::{Failure, Result};
@@ -49,16 +50,13 @@ impl Keep {
 pub enum OldFiles {
     /// Remove them before [`clear`] returns.
     Remove,
-    /// Set them aside. They take up disk space until [`remove_set_aside`]. The files of a writer's tablespaces, which are
-    /// stored elsewhere, are removed instead.
+    /// Set them aside. They take up disk space until [`remove_set_aside`]. The files of tablespaces outside the data
+    /// directory are removed instead.
     SetAside,
 }
 
 /// The directory in [`OWN_DIRECTORY`] for files that were set aside, with a subdirectory for each time.
 const SET_ASIDE: &str = "set_aside";
-
-/// The directory in [`OWN_DIRECTORY`] for the tablespaces of a replica.
-pub(super) const PRIVATE_TABLESPACES: &str = "tablespaces";
 
 /// Directories to empty unless all files are kept.
 const ALWAYS_EMPTIED: [&str; 10] = [
@@ -92,8 +90,8 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
         empty_databases(&layout.join("base"))?;
         empty_directory(&layout.join("global"), &["pg_control"])?;
         clear_tablespaces(layout, volume)?;
+        private_tablespace::remove_inner_files(layout)?;
     }
-    remove_tree(&layout.join(OWN_DIRECTORY).join(PRIVATE_TABLESPACES))?;
     for directory in ALWAYS_EMPTIED {
         empty_directory(&layout.join(directory), &[])?;
     }
@@ -115,7 +113,7 @@ fn set_aside(layout: &Layout, keeps_relations: bool) -> Result<()> {
     let mut segments = read_directory(&layout.join("pg_wal"))?;
     segments.retain(|entry| !is_directory(&entry.path()));
     let mut private = read_directory(&layout.join(OWN_DIRECTORY))?;
-    private.retain(|entry| entry.file_name() == PRIVATE_TABLESPACES);
+    private.retain(|entry| !keeps_relations && entry.file_name() == private_tablespace::DIRECTORY);
     for entry in databases.iter().chain(&segments).chain(&private) {
         match fs::rename(entry.path(), aside.join(entry.file_name())) {
             // A link led to another file system. The entry is removed there instead.
@@ -168,13 +166,21 @@ fn is_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
-/// Removes the links to tablespaces, but none of the files that they lead to: another compute of the volume may use them.
+/// Removes the links to tablespaces, but none of a writer's files there: another compute of the volume may use them.
 ///
 /// # Errors
 /// If an entry cannot be removed.
 pub fn unlink_tablespaces(layout: &Layout) -> Result<()> {
     let entries = read_directory(&layout.join("pg_tblspc"))?;
-    entries.iter().try_for_each(|entry| remove_tree(&entry.path()))
+    entries
+        .iter()
+        .try_for_each(|entry| unlink_tablespace(layout, &entry.path()))
+}
+
+/// Removes a directory or link in `pg_tblspc`, and a replica's own files outside the data directory that it leads to.
+pub(super) fn unlink_tablespace(layout: &Layout, link: &Path) -> Result<()> {
+    private_tablespace::remove_outer_files(layout, link)?;
+    remove_tree(link)
 }
 
 fn clear_tablespaces(layout: &Layout, volume: VolumeId) -> Result<()> {
@@ -198,7 +204,7 @@ pub(super) fn remove_tablespace(layout: &Layout, link: &Path, volume: VolumeId) 
         empty_databases(&version_directory)?;
         remove_tree(&version_directory)?;
     }
-    remove_tree(link)
+    unlink_tablespace(layout, link)
 }
 
 fn empty_directory(path: &Path, except: &[&str]) -> Result<()> {

@@ -3,6 +3,7 @@
 mod build;
 mod clear;
 mod opening;
+mod private_tablespace;
 mod reconcile;
 mod state_files;
 mod wal_files;
