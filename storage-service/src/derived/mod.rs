@@ -48,7 +48,7 @@ pub use scrub::ScrubProgress;
 pub use settings::DerivedSettings;
 pub(crate) use snapshots::remove_directory;
 pub use snapshots::{
-    CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, OpenSnapshot, SNAPSHOT_FORMAT,
+    CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, OpenSnapshot, SNAPSHOT_FORMATS,
     Snapshot, SnapshotListing,
 };
 pub use state::redo_threads::RedoThreads;

@@ -3,7 +3,7 @@
 //! ```text
 //! offset bytes
 //!      0     8  magic "PGQSEGM\n"
-//!      8     4  format version, 3 or 4
+//!      8     4  format version, 5
 //!     12     4  bytes of the body
 //!     16     4  CRC-32C of the body
 //!     20     -  body, in this order:
@@ -26,8 +26,8 @@
 //!        u32 control version, u32 catalog version, u32 major
 //! ```
 //!
-//! Formats 3 and 4 have the same layout. A program that knows only format 3 takes every log for PostgreSQL 15's, so
-//! volumes of other major versions are stored as format 4, which it refuses.
+//! Formats 3 to 5 have the same layout. The numbers make earlier programs refuse a segment: one that knows only format 3 takes
+//! every log for PostgreSQL 15's, and one that knows only format 4 cannot read compressed pages.
 //!
 //! Format 2 is still read. It has four unused bytes after the volume, and neither stamp nor ways.
 //!
@@ -35,15 +35,14 @@
 
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    PgMajor, SegmentId, SegmentMember, UnsupportedMajor, VolumeId, Way, is_wal_segment_size,
+    SegmentId, SegmentMember, UnsupportedMajor, VolumeId, Way, is_wal_segment_size,
 };
 use uuid::Uuid;
 
 use super::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
 
 const MAGIC: &[u8; 8] = b"PGQSEGM\n";
-pub const VERSION: u32 = 4;
-const VERSION_OF_15: u32 = 3;
+pub const VERSION: u32 = 5;
 const OLDEST_VERSION: u32 = 2;
 const HEADER_BYTES: usize = 20;
 
@@ -94,9 +93,7 @@ pub fn encode_meta(meta: &SegmentMeta) -> Vec<u8> {
     let body = body.0;
     let mut file = Vec::with_capacity(HEADER_BYTES + body.len());
     file.extend_from_slice(MAGIC);
-    let is_of_15 = meta.base.is_none_or(|base| base.facts.pg_major == PgMajor::V15);
-    let version = if is_of_15 { VERSION_OF_15 } else { VERSION };
-    file.extend_from_slice(&version.to_le_bytes());
+    file.extend_from_slice(&VERSION.to_le_bytes());
     file.extend_from_slice(&(body.len() as u32).to_le_bytes());
     file.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
     file.extend_from_slice(&body);
@@ -400,6 +397,8 @@ impl Reader<'_> {
 
 #[cfg(test)]
 mod tests {
+    use types::PgMajor;
+
     use super::*;
     use proptest::prelude::*;
 
@@ -493,12 +492,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_volume_of_15_is_stored_in_a_format_that_earlier_programs_read() {
-        for (pg_major, format) in PgMajor::ALL.into_iter().zip([3, 4, 4]) {
-            let mut meta = full();
-            meta.base.as_mut().unwrap().facts.pg_major = pg_major;
-            let file = encode_meta(&meta);
-            assert_eq!((file[8], decode_meta(&file)), (format, Ok(meta)));
+    fn earlier_formats_with_the_same_layout_are_read() {
+        let file = encode_meta(&full());
+        assert_eq!(u32::from(file[8]), VERSION);
+        for format in [3, 4] {
+            assert_eq!(decode_meta(&file_of(format, &file[HEADER_BYTES..])), Ok(full()));
         }
     }
 

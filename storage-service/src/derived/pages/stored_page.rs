@@ -1,6 +1,7 @@
 //! The stored form of a page, and page checksums.
 
 use bytes::Bytes;
+use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 use types::BLOCK_SIZE;
 use wal::Page;
 
@@ -18,7 +19,7 @@ pub enum StoredPage {
 /// The bytes are not a stored page: the store returned something that was never written.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum StoredPageError {
-    #[error("a stored page of {0} bytes with an unknown kind")]
+    #[error("a malformed stored page of {0} bytes")]
     Malformed(usize),
     #[error("a stored page whose CRC-32C is {found:08x} instead of {expected:08x}")]
     Checksum { expected: u32, found: u32 },
@@ -27,6 +28,7 @@ pub enum StoredPageError {
 const KIND_IMAGE: u8 = 1;
 const KIND_ZEROS: u8 = 2;
 const KIND_UNBUILDABLE: u8 = 3;
+const KIND_COMPRESSED: u8 = 4;
 const IMAGE_HEADER_BYTES: usize = 5;
 
 impl StoredPage {
@@ -39,19 +41,25 @@ impl StoredPage {
         }
     }
 
+    /// Returns the stored form. An image is compressed here, once: the store's engine would do it for its journal and again
+    /// for its files.
+    ///
     /// ```text
     /// 1 | crc32c of the page, LE u32 | page, 8192 bytes
     /// 2
     /// 3 | why, UTF-8
+    /// 4 | crc32c of the page, LE u32 | page as an LZ4 block, fewer than 8192 bytes
     /// ```
     pub fn to_bytes(&self) -> Bytes {
         match self {
             StoredPage::Image(page) => {
-                let mut bytes = Vec::with_capacity(IMAGE_HEADER_BYTES + BLOCK_SIZE);
-                bytes.push(KIND_IMAGE);
-                bytes.extend_from_slice(&crc32c::crc32c(&page[..]).to_le_bytes());
-                bytes.extend_from_slice(&page[..]);
-                bytes.into()
+                let mut block = [0; get_maximum_output_size(BLOCK_SIZE)];
+                let (kind, content) = match compress_into(&page[..], &mut block) {
+                    Ok(length) if length < BLOCK_SIZE => (KIND_COMPRESSED, &block[..length]),
+                    _ => (KIND_IMAGE, &page[..]),
+                };
+                let checksum = crc32c::crc32c(&page[..]).to_le_bytes();
+                [&[kind], &checksum[..], content].concat().into()
             }
             StoredPage::Zeros => Bytes::from_static(&[KIND_ZEROS]),
             StoredPage::Unbuildable(why) => [&[KIND_UNBUILDABLE], why.as_bytes()].concat().into(),
@@ -65,15 +73,18 @@ impl StoredPage {
     pub fn from_bytes(bytes: &[u8], mut buffer: Box<Page>) -> Result<StoredPage, StoredPageError> {
         let malformed = || StoredPageError::Malformed(bytes.len());
         match bytes.first() {
-            Some(&KIND_IMAGE) => {
-                let (header, page) = bytes.split_at_checked(IMAGE_HEADER_BYTES).ok_or_else(malformed)?;
-                let page: &Page = page.try_into().map_err(|_| malformed())?;
+            Some(&kind @ (KIND_IMAGE | KIND_COMPRESSED)) => {
+                let (header, content) = bytes.split_at_checked(IMAGE_HEADER_BYTES).ok_or_else(malformed)?;
+                if kind == KIND_IMAGE {
+                    *buffer = content.try_into().map_err(|_| malformed())?;
+                } else if decompress_into(content, &mut buffer[..]).ok() != Some(BLOCK_SIZE) {
+                    return Err(malformed());
+                }
                 let expected = u32::from_le_bytes([header[1], header[2], header[3], header[4]]);
-                let found = crc32c::crc32c(page);
+                let found = crc32c::crc32c(&buffer[..]);
                 if found != expected {
                     return Err(StoredPageError::Checksum { expected, found });
                 }
-                *buffer = *page;
                 Ok(StoredPage::Image(buffer))
             }
             Some(&KIND_ZEROS) => Ok(StoredPage::Zeros),
@@ -143,6 +154,11 @@ mod tests {
         std::array::from_fn(|at| (at * 31 + at / 97) as u8)
     }
 
+    /// A page that cannot be compressed.
+    fn noise() -> Page {
+        std::array::from_fn(|at| (crc32c::crc32c(&at.to_le_bytes()).wrapping_mul(PRIME) >> 20) as u8)
+    }
+
     fn from_bytes(bytes: &[u8]) -> Result<StoredPage, StoredPageError> {
         StoredPage::from_bytes(bytes, Box::new([7; BLOCK_SIZE]))
     }
@@ -151,6 +167,7 @@ mod tests {
     fn stored_pages_come_back_unchanged() {
         for stored in [
             StoredPage::from_page(Box::new(page())),
+            StoredPage::from_page(Box::new(noise())),
             StoredPage::from_page(Box::new([0; BLOCK_SIZE])),
             StoredPage::Unbuildable("0/1: Hash/INSERT".to_owned()),
         ] {
@@ -164,12 +181,21 @@ mod tests {
 
     #[test]
     fn a_stored_page_with_a_flipped_bit_is_not_served() {
-        let mut bytes = StoredPage::from_page(Box::new(page())).to_bytes().to_vec();
-        bytes[5000] ^= 4;
-        let error = from_bytes(&bytes).unwrap_err();
-        assert!(matches!(error, StoredPageError::Checksum { .. }));
-        assert!(from_bytes(&bytes[..5000]).is_err());
-        assert!(from_bytes(&[]).is_err());
+        for (page, kind) in [(noise(), KIND_IMAGE), (page(), KIND_COMPRESSED)] {
+            let stored = StoredPage::from_page(Box::new(page));
+            let good = stored.to_bytes();
+            assert_eq!(good[0], kind);
+            for at in 0..good.len() {
+                let mut bad = good.to_vec();
+                bad[at] ^= 0x10;
+                // A changed offset may lead to the same bytes.
+                assert!(
+                    from_bytes(&bad).ok().is_none_or(|found| found == stored),
+                    "byte {at}"
+                );
+                assert!(from_bytes(&good[..at]).is_err(), "cut at {at}");
+            }
+        }
     }
 
     #[test]

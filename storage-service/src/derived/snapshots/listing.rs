@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 use types::Lsn;
 use uuid::Uuid;
 
-/// The engine whose files a snapshot consists of.
-pub const FORMAT: &str = "fjall 3";
+/// The engine whose files a snapshot consists of, and the form of the pages in them.
+const FORMAT: &str = "fjall 3, lz4";
+/// The formats that can be read.
+pub const FORMATS: [&str; 2] = [FORMAT, "fjall 3"];
 const MAX_PATH_BYTES: usize = 128;
 
 /// The description of a snapshot for a peer that copies it.
@@ -71,7 +73,7 @@ impl SnapshotListing {
 
     /// Checks a listing from a peer: the format is known, and each path occurs once and stays inside the store.
     pub(super) fn check(&self) -> io::Result<()> {
-        if self.format != FORMAT {
+        if !FORMATS.contains(&self.format.as_str()) {
             return Err(io::Error::other(format!(
                 "unknown format {:?}: expected {FORMAT:?}",
                 self.format

@@ -21,7 +21,7 @@ use std::{fs, io};
 pub use fork::OpenSnapshot;
 pub(super) use lend::LentSnapshots;
 pub use lend::{LentSnapshot, MAX_SNAPSHOTS};
-pub use listing::{FORMAT as SNAPSHOT_FORMAT, ListedFile, SnapshotListing};
+pub use listing::{FORMATS as SNAPSHOT_FORMATS, ListedFile, SnapshotListing};
 pub use make::Snapshot;
 pub use receive::{CopyProgress, IncomingSnapshot};
 

@@ -1,5 +1,5 @@
 //! A page store on fjall, an LSM tree that keeps large values in separate files, so that compaction moves keys but not
-//! page images.
+//! page images. The images come compressed, so the engine compresses neither these files nor its journal.
 //!
 //! The engine's journal is needed only for data that has not been flushed, and nothing depends on such data. A journal
 //! that was damaged by a power failure, so that the engine does not open it, is therefore replaced with an empty one.
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fjall::{
-    Database, Guard, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode, Readable, Snapshot,
+    CompressionType, Database, Guard, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode,
+    Readable, Snapshot,
 };
 use parking_lot::{Mutex, RwLock};
 use types::Lsn;
@@ -61,8 +62,8 @@ const THREADS: usize = 1;
 /// How often to check whether a flush is done.
 const FLUSH_POLL: Duration = Duration::from_millis(2);
 
-/// Size below which values stay in the tree: markers and small metadata.
-const SEPARATION_THRESHOLD_BYTES: u32 = 1024;
+/// Size below which values stay in the tree: markers. The smallest compressed image is larger.
+const SEPARATION_THRESHOLD_BYTES: u32 = 32;
 
 /// A page store on fjall.
 pub struct FjallStore {
@@ -120,6 +121,7 @@ impl FjallStore {
             Database::builder(directory)
                 .cache_size(settings.cache_bytes)
                 .max_journaling_size(settings.journal_bytes)
+                .journal_compression(CompressionType::None)
                 .max_cached_files(Some(settings.open_files))
                 .worker_threads(THREADS)
                 .open()
@@ -133,6 +135,7 @@ impl FjallStore {
             other => other?,
         };
         let separation = KvSeparationOptions::default()
+            .compression(CompressionType::None)
             .separation_threshold(SEPARATION_THRESHOLD_BYTES)
             .file_target_size(settings.value_file_bytes)
             .staleness_threshold(settings.garbage_share);

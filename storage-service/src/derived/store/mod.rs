@@ -21,7 +21,7 @@ pub use memory_store::{MemoryStore, MemoryStores};
 /// The two kinds of keys, which are stored separately because their values differ in size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Space {
-    /// Page images, 8 KiB each. The values are stored apart from the keys.
+    /// Page images, up to 8 KiB each. The values are stored apart from the keys.
     Pages,
     /// Everything else.
     Meta,

@@ -25,7 +25,7 @@ use types::{Lsn, Membership, SegmentId, VolumeId};
 
 use super::restore_log::RestoredLog;
 use super::{Entry, Segments};
-use crate::derived::{DerivedError, OpenSnapshot, SNAPSHOT_FORMAT};
+use crate::derived::{DerivedError, OpenSnapshot, SNAPSHOT_FORMATS};
 use crate::node::archiver::DRILL_FILE;
 use crate::node::{NoAnswer, VolumeLabel};
 use crate::segment::Segment;
@@ -84,7 +84,7 @@ impl Segments {
         self.check_absent(request.volume)?;
         let archive = self.open_archive(request).await?;
         let manifest = archive.manifest(snapshot).await.map_err(failed)?;
-        if manifest.format != SNAPSHOT_FORMAT {
+        if !SNAPSHOT_FORMATS.contains(&manifest.format.as_str()) {
             return Err(self.refuse(
                 Refusal::Damaged,
                 &format!("does not know the snapshot's format {:?}", manifest.format),
