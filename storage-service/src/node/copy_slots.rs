@@ -20,7 +20,7 @@ use super::mend;
 use crate::segment::Segment;
 use crate::segment::catch_up::{MAX_MESSAGE_BYTES, peer_channel};
 
-/// How often to ask the peers.
+/// How often to ask a peer. Four of the five have what this segment has missed, so they are asked in turn.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait for a peer's answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -31,10 +31,10 @@ type Channels = HashMap<String, Option<Channel>>;
 /// Runs until the task is aborted.
 pub async fn run(segment: Arc<Segment>) {
     let mut channels = Channels::new();
-    loop {
+    for turn in 0.. {
         tokio::time::sleep(INTERVAL).await;
         if let Some(membership) = segment.membership()
-            && let Err(error) = copy_newest(&segment, &membership, &mut channels).await
+            && let Err(error) = copy_newest(&segment, &membership, turn, &mut channels).await
         {
             tracing::warn!(node = %segment.settings().node, "the replication slots could not be copied: {error}");
         }
@@ -44,17 +44,19 @@ pub async fn run(segment: Arc<Segment>) {
 async fn copy_newest(
     segment: &Arc<Segment>,
     membership: &Membership,
+    turn: usize,
     channels: &mut Channels,
 ) -> std::io::Result<()> {
     channels.retain(|address, _| membership.members.iter().any(|member| member.address == *address));
     let own = Arc::clone(segment);
     let known = spawn_blocking(move || own.slots_version()).await?;
     let mut questions = Vec::new();
-    for peer in membership
-        .members
-        .iter()
-        .filter(|member| member.segment != segment.id())
-    {
+    let mut peers: Vec<_> = membership.members.iter().collect();
+    peers.retain(|member| member.segment != segment.id());
+    if known.is_some() && !peers.is_empty() {
+        peers = vec![peers[turn % peers.len()]];
+    }
+    for peer in peers {
         let connect = || peer_channel(&peer.address, segment.settings().tls.as_ref());
         if let Some(channel) = channels.entry(peer.address.clone()).or_insert_with(connect) {
             questions.push(ask(segment, peer, channel.clone(), known));
