@@ -19,7 +19,7 @@ use crate::pg::config;
 use crate::pg::disks::Disk;
 use crate::pg::minor_release::Support;
 use crate::pg::report;
-use crate::pg::version::{self, MAJOR, OLDEST_MINOR, TESTED_MINOR};
+use crate::pg::version::{self, MAJOR, OLDEST_MINOR};
 use crate::pg::worker::needed_slots;
 
 static NODES: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
@@ -530,7 +530,8 @@ pub fn explain_held() {
 pub fn warn_of_untested_server() {
     if let Support::Untested { advice } = Support::of_this_server() {
         pgrx::warning!(
-            "pg_quorum: redo was tested with PostgreSQL {MAJOR}.{TESTED_MINOR}, not with {}, whose WAL may differ; {advice}",
+            "pg_quorum: redo was tested with PostgreSQL {MAJOR}.{}, not with {}, whose WAL may differ; {advice}",
+            MAJOR.tested_minor(),
             config::get("server_version")
         );
     }

@@ -48,6 +48,8 @@ pub struct SegmentStatus {
     pub state: SegmentState,
     /// A human-readable reason for the state.
     pub message: String,
+    /// Warnings about the volume's servers, for people.
+    pub warnings: Vec<String>,
     pub membership: Option<Membership>,
     pub facts: Option<ClusterFacts>,
     pub base: Option<Base>,
@@ -129,6 +131,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             system_identifier: Some(wire.system_identifier).filter(|cluster| *cluster != ANY_CLUSTER),
             is_closed: wire.is_closed,
             is_left_behind: wire.is_left_behind,
+            warnings: wire.warnings.clone(),
             segment: SegmentId(uuid_from_wire(&wire.segment, "the segment")?),
             volume: match wire.volume.is_empty() {
                 true => None,

@@ -22,6 +22,15 @@ pub struct UnsupportedMajor(String);
 impl PgMajor {
     /// All supported versions, the oldest first.
     pub const ALL: [PgMajor; 3] = [PgMajor::V15, PgMajor::V17, PgMajor::V18];
+
+    /// Returns the minor release against which this build's redo was tested.
+    pub const fn tested_minor(self) -> u32 {
+        match self {
+            PgMajor::V15 => 20,
+            PgMajor::V17 => 12,
+            PgMajor::V18 => 6,
+        }
+    }
 }
 
 impl From<PgMajor> for u32 {

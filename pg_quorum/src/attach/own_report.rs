@@ -16,6 +16,7 @@ pub fn own_report(compute: ComputeId, state: ServerState) -> ServerReport {
         name: name(),
         host: host.filter(|host| host.len() <= MAX_HOST_BYTES),
         port: u16::try_from(server::port()).unwrap_or_default(),
+        version: u32::try_from(config::get_number("server_version_num")).unwrap_or_default(),
         ..ServerReport::new(compute, state)
     }
 }

@@ -1,7 +1,7 @@
 //! Whether the library can run in the server's minor release.
 
 use super::config;
-use super::version::{OLDEST_MINOR, TESTED_MINOR};
+use super::version::{MAJOR, OLDEST_MINOR};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Support {
@@ -18,7 +18,7 @@ impl Support {
         Support::of(
             config::get_number("server_version_num"),
             OLDEST_MINOR,
-            TESTED_MINOR,
+            MAJOR.tested_minor().into(),
         )
     }
 

@@ -76,6 +76,12 @@ fn open_status(OpenSegment { segment, derived, .. }: &OpenSegment) -> v1::Segmen
     });
     v1::SegmentStatus {
         archive: segment.archive.own().map(Into::into),
+        warnings: segment
+            .outlook()
+            .servers
+            .iter()
+            .filter_map(|server| server.report.release_warning())
+            .collect(),
         indexed_lsn: stats.indexed.0,
         applied_lsn: stats.applied.0,
         floor_lsn: stats.floor.0,

@@ -1,10 +1,12 @@
 //! Nodes, clients and volumes whose versions do not fit together.
 
 use std::fs;
+use std::time::Duration;
 
 use client::{CallError, NodeStatus, probe};
 use proto::v1;
-use types::{ClusterFacts, PgMajor};
+use quorum::succession::{Announcement, ServerReport, ServerState};
+use types::{ClusterFacts, ComputeId, PgMajor};
 
 use crate::derived_support::FACTS;
 use crate::six_nodes::Six;
@@ -59,6 +61,33 @@ async fn a_node_leaves_a_segment_of_a_later_release_as_it_is() {
         assert_eq!(fs::read(&path).unwrap(), file);
     }
     assert_eq!(status_with(original).await.scl, end);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_node_warns_of_a_server_whose_minor_release_was_not_tested() {
+    let six = Six::start().await;
+    let writer = six.import().await;
+    let (segment, compute) = (six.segment(0), ComputeId::random());
+    let mut config = six.config();
+    config.transport.timeouts = client::Timeouts::default();
+    let warnings_for = async |version| {
+        let report = ServerReport {
+            name: "db1".to_owned(),
+            version,
+            ..ServerReport::new(compute, ServerState::Streaming)
+        };
+        let announcement = Announcement {
+            report,
+            lease: Duration::ZERO,
+        };
+        segment
+            .announce(&writer.attachment.context(segment.id()), announcement, true)
+            .unwrap();
+        let mut node = probe(&config).await.unwrap().remove(0).outcome.unwrap();
+        node.segments.remove(0).warnings.join("\n")
+    };
+    assert_eq!(warnings_for(150_000 + PgMajor::V15.tested_minor()).await, "");
+    assert!(warnings_for(150_099).await.contains("the server db1 has 15.99"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use types::{ComputeId, Lsn};
+use types::{ComputeId, Lsn, PgMajor};
 
 /// The longest name of a server, as for PostgreSQL's `application_name`.
 pub const MAX_NAME_BYTES: usize = 63;
@@ -42,6 +42,8 @@ pub struct ServerReport {
     /// The host at which other servers reach this one. `None` if it does not listen on TCP.
     pub host: Option<String>,
     pub port: u16,
+    /// PostgreSQL's `server_version_num`, or 0 if it is not known.
+    pub version: u32,
     pub state: ServerState,
     /// The number of the epoch under which the server writes or reads.
     pub epoch: u64,
@@ -66,6 +68,7 @@ impl ServerReport {
             name: String::new(),
             host: None,
             port: 0,
+            version: 0,
             state,
             epoch: 0,
             read_point: Lsn::INVALID,
@@ -91,6 +94,15 @@ impl ServerReport {
             ServerState::Waiting => "waiting",
             ServerState::Paused => "paused",
         }
+    }
+
+    /// Returns a warning if the server has another minor release than the one that this build's redo was tested against.
+    pub fn release_warning(&self) -> Option<String> {
+        let major = PgMajor::try_from(self.version / 10_000).ok()?;
+        let (minor, tested) = (self.version % 10_000, major.tested_minor());
+        (minor != tested).then(|| {
+            format!("redo was tested with PostgreSQL {major}.{tested}, but the server {} has {major}.{minor}, whose WAL may differ", self.name)
+        })
     }
 
     /// Returns the lag in milliseconds, with three decimals.

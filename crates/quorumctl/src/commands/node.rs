@@ -1,6 +1,6 @@
 //! `quorumctl node`: shows what each node reports about itself, and moves segments off a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -89,6 +89,7 @@ struct StatusRow {
     volume_name: Option<String>,
     is_closed: bool,
     message: String,
+    warnings: Vec<String>,
     promised_epoch: u64,
     started_epoch: u64,
     owner: Option<String>,
@@ -160,6 +161,7 @@ impl StatusRow {
             volume_name: status.volume_name.as_ref().map(ToString::to_string),
             is_closed: status.is_closed,
             message: status.message.clone(),
+            warnings: status.warnings.clone(),
             promised_epoch: status.promised.number,
             started_epoch: status.started.number,
             owner: status.owner.as_ref().map(ToString::to_string),
@@ -268,6 +270,13 @@ fn text(reports: &[NodeReport]) -> String {
         text.push_str(&format!(
             "{member} is left behind: {count} segments no longer keep the log that it lacks\n"
         ));
+    }
+    let segments = reports.iter().flat_map(NodeReport::segments);
+    for warning in segments
+        .flat_map(|status| &status.warnings)
+        .collect::<BTreeSet<_>>()
+    {
+        text.push_str(&format!("warning: {warning}\n"));
     }
     text
 }

@@ -23,8 +23,6 @@ use crate::hooks::upstream;
 pub const MAJOR: PgMajor = PgMajor::V15;
 /// The oldest minor release that works. It is the first one that makes commits wait from the server's start on.
 pub const OLDEST_MINOR: u64 = 13;
-/// The minor release with which the tests run.
-pub const TESTED_MINOR: u64 = 20;
 /// The settings that are forced in addition to those of all versions.
 pub const HELD_SETTINGS: &[(&str, &str)] = &[];
 /// `LW_VAL_EXCLUSIVE` (lwlock.c).

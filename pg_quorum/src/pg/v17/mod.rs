@@ -16,8 +16,6 @@ use crate::hooks::smgr;
 pub const MAJOR: PgMajor = PgMajor::V17;
 /// The oldest minor release that works. It is the first one that makes commits wait from the server's start on.
 pub const OLDEST_MINOR: u64 = 5;
-/// The minor release with which the tests run.
-pub const TESTED_MINOR: u64 = 12;
 /// The settings that are forced in addition to those of all versions.
 pub const HELD_SETTINGS: &[(&str, &str)] = &[NO_SUMMARIES, NO_SLOT_SYNC, NO_DIRECT_IO];
 /// `LW_VAL_EXCLUSIVE` (lwlock.c).

@@ -22,8 +22,6 @@ use crate::hooks::smgr;
 pub const MAJOR: PgMajor = PgMajor::V18;
 /// The oldest minor release that works.
 pub const OLDEST_MINOR: u64 = 0;
-/// The minor release with which the tests run.
-pub const TESTED_MINOR: u64 = 6;
 /// The settings that are forced in addition to those of all versions.
 pub const HELD_SETTINGS: &[(&str, &str)] = &[
     NO_SUMMARIES,
