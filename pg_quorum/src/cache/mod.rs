@@ -53,7 +53,7 @@ pub use admit::is_worth_keeping;
 pub use entry::ChunkEntry;
 pub use evict::{SPARE_ENTRIES, drop_all, make_room, make_room_on_full_disk, reuse_absent};
 pub use kept::{Crash, Kept};
-pub use pinned::{SEQUENCE_MAGIC, SEQUENCE_SPECIAL_BYTES, Written, has_placeholder_lsn};
+pub use pinned::{SEQUENCE_MAGIC, SEQUENCE_SPECIAL_BYTES, Written, clear_combo_ids, has_placeholder_lsn};
 pub use scans::Scans;
 pub use stamps::Stamp;
 pub use surroundings::{Ended, Running, Surroundings, Tick};

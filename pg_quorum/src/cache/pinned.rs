@@ -164,21 +164,32 @@ fn awaits_transactions(page: &[u8; BLOCK_SIZE], oldest_running_xid: impl FnOnce(
     })
 }
 
-/// Returns the offsets of the tuples that have a combo id, a speculative token, or a command id other than the first.
-fn volatile_tuples(page: &[u8; BLOCK_SIZE]) -> impl Iterator<Item = usize> {
+/// Returns the offsets of a heap page's tuples.
+fn tuples(page: &[u8; BLOCK_SIZE]) -> impl Iterator<Item = usize> {
     let lower = usize::from(u16_at(page, 12)).min(BLOCK_SIZE);
     let count = lower.saturating_sub(PAGE_HEADER_BYTES) / LINE_POINTER_BYTES;
     (0..count).filter_map(move |number| {
         let line_pointer = u32_at(page, PAGE_HEADER_BYTES + number * LINE_POINTER_BYTES);
         let at = (line_pointer & 0x7FFF) as usize;
-        if line_pointer >> 15 & 3 != NORMAL || at + TUPLE_HEADER_BYTES > BLOCK_SIZE {
-            return None;
-        }
+        (line_pointer >> 15 & 3 == NORMAL && at + TUPLE_HEADER_BYTES <= BLOCK_SIZE).then_some(at)
+    })
+}
+
+/// Returns the offsets of the tuples that have a combo id, a speculative token, or a command id other than the first.
+fn volatile_tuples(page: &[u8; BLOCK_SIZE]) -> impl Iterator<Item = usize> {
+    tuples(page).filter(|at| {
         let (command_id, posid, infomask) =
             (u32_at(page, at + 8), u16_at(page, at + 16), u16_at(page, at + 20));
-        let is_volatile = command_id != 0 || infomask & COMBO_CID != 0 || posid == SPECULATIVE;
-        is_volatile.then_some(at)
+        command_id != 0 || infomask & COMBO_CID != 0 || posid == SPECULATIVE
     })
+}
+
+/// Clears `HEAP_COMBOCID` in all tuples of a heap page.
+pub fn clear_combo_ids(page: &mut [u8; BLOCK_SIZE]) {
+    for at in tuples(page).collect::<Vec<_>>() {
+        let infomask = u16_at(page, at + 20) & !COMBO_CID;
+        page[at + 20..at + 22].copy_from_slice(&infomask.to_le_bytes());
+    }
 }
 
 #[cfg(test)]
