@@ -218,7 +218,9 @@ fn another_member_steps_in_for_one_whose_snapshots_fail() {
     archived.force_round();
     wait_for("a later snapshot", PATIENCE, || {
         execute(&archived.cluster.server, "INSERT INTO t DEFAULT VALUES");
-        archived.json("archive status")["snapshot_lsn"].as_u64() >= Some(durable)
+        // Asks the archive, because the nodes report the failures as a problem.
+        let status = archived.json(&format!("archive status {}", archived.from));
+        status["snapshot_lsn"].as_u64() >= Some(durable)
     });
     assert!(links.is_file());
     archived.run("archive verify");
