@@ -9,13 +9,11 @@ use deployment::{
 };
 use postgres::Client;
 
+use crate::initdb::initdb;
 use crate::ports::free_ports;
 use crate::scratch::Scratch;
 use crate::sql;
 use crate::status::NodeStatus;
-
-/// For `initdb`: the files of a new cluster are not synced, which takes seconds. A test whose disk fails syncs it first.
-const NO_SYNC: &str = "--no-sync";
 
 /// Differences from the default cluster.
 #[derive(Clone, Debug, Default)]
@@ -117,8 +115,7 @@ impl Cluster {
     /// # Panics
     /// If `initdb` fails.
     pub fn make_cluster(&self) {
-        let options = [&self.plan.initdb[..], &[NO_SYNC]].concat();
-        self.server.initdb(&options).expect("initdb");
+        initdb(&self.server, &self.plan.initdb);
         self.configure(&self.server);
     }
 
@@ -126,10 +123,8 @@ impl Cluster {
     ///
     /// # Panics
     /// If `initdb` fails.
-    pub fn make_stock_cluster(&self, initdb: &[&str]) {
-        self.server
-            .initdb(&[initdb, &[NO_SYNC]].concat())
-            .expect("initdb");
+    pub fn make_stock_cluster(&self, options: &[&str]) {
+        initdb(&self.server, options);
         self.server.trust_loopback().expect("write pg_hba.conf");
         let settings = Settings::local(self.server.port, &self.layout.sockets());
         self.server.configure(&settings).expect("write postgresql.conf");
@@ -562,11 +557,8 @@ impl Drop for Cluster {
                 pgdata: entry.path(),
                 ..self.server.clone()
             };
-            if let Some(postmaster) = server.postmaster() {
-                kill(postmaster, Signal::CONT);
-                if let Err(error) = server.kill_everything() {
-                    eprintln!("{error:#}");
-                }
+            if let Err(error) = server.discard() {
+                eprintln!("{error:#}");
             }
         }
         for child in self.processes.iter_mut().flatten() {

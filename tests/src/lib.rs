@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod disk;
 pub mod eviction;
 pub mod fork;
+mod initdb;
 pub mod ledger;
 pub mod lone_node;
 pub mod members;
@@ -53,14 +54,20 @@ pub fn seed() -> u64 {
     seed
 }
 
-/// Polls until the condition holds.
+/// Polls until the condition holds. The longer a check takes, the longer is the pause after it.
 ///
 /// # Panics
 /// If it does not hold in time. `what` describes the condition in the message.
 pub fn wait_for(what: &str, within: Duration, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + within;
-    while !condition() {
+    loop {
+        let began = Instant::now();
+        if condition() {
+            return;
+        }
         assert!(Instant::now() < deadline, "not within {within:?}: {what}");
-        std::thread::sleep(Duration::from_millis(50));
+        std::thread::sleep(
+            (2 * began.elapsed()).clamp(Duration::from_millis(50), Duration::from_millis(250)),
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Functions for processes by their IDs: whether they are alive, what they have started, and how to end them.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -65,9 +66,17 @@ pub fn kill(pid: u32, signal: Signal) {
     }
 }
 
-/// Waits until the process has ended. Returns whether it ended in time.
+/// Returns the files that the process has mapped into its memory.
+pub fn mapped_files(pid: u32) -> Vec<PathBuf> {
+    let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
+    let file = |line: &str| Some(PathBuf::from(&line[line.find('/')?..]));
+    maps.lines().filter_map(file).collect()
+}
+
+/// Waits until all threads of the process have ended, and so its files are closed. Returns whether that happened in time.
 pub fn wait_until_gone(pid: u32, within: Duration) -> bool {
-    wait_while(within, || is_alive(pid))
+    let has_threads = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1);
+    wait_while(within, || is_alive(pid) || has_threads())
 }
 
 /// Waits until the process has ended and its parent has reaped it. Until then its process ID is in use, and PostgreSQL

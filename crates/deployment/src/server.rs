@@ -1,5 +1,6 @@
 //! A PostgreSQL server: its data directory, how to start it, and the ways to stop it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
@@ -10,7 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
-use crate::process::{descendants, is_alive, is_alive_as, kill, wait_until_reaped};
+use crate::process::{
+    descendants, is_alive, is_alive_as, kill, mapped_files, wait_until_gone, wait_until_reaped,
+};
 use crate::{Account, Binaries, Settings, capture};
 
 /// How long `pg_ctl` waits for a server to start. The first import of a large cluster takes its time.
@@ -237,6 +240,32 @@ impl Server {
     /// # Errors
     /// If a process survives.
     pub fn kill_everything(&self) -> Result<()> {
+        self.kill_and_wait(wait_until_reaped)
+    }
+
+    /// Like [`Server::kill_everything`], for a data directory that will not be started again. It removes the files of shared
+    /// memory that the next start would have removed, and does not wait for process 1, which may take seconds to reap.
+    ///
+    /// # Errors
+    /// If a process survives.
+    pub fn discard(&self) -> Result<()> {
+        let Some(postmaster) = self.postmaster() else {
+            return Ok(());
+        };
+        let family = descendants(postmaster).into_iter().chain([postmaster]);
+        let files: BTreeSet<PathBuf> = family.flat_map(mapped_files).collect();
+        self.kill_and_wait(wait_until_gone)?;
+        for file in files
+            .iter()
+            .filter(|file| file.parent() == Some(Path::new("/dev/shm")))
+        {
+            // A process may have removed it just before its end.
+            let _ = fs::remove_file(file);
+        }
+        Ok(())
+    }
+
+    fn kill_and_wait(&self, wait: fn(u32, Duration) -> bool) -> Result<()> {
         let Some(postmaster) = self.postmaster() else {
             return Ok(());
         };
@@ -247,7 +276,7 @@ impl Server {
             kill(*child, Signal::KILL);
         }
         for pid in children.into_iter().chain([postmaster]) {
-            if !wait_until_reaped(pid, Duration::from_secs(30)) {
+            if !wait(pid, Duration::from_secs(30)) {
                 bail!("process {pid} survives SIGKILL");
             }
         }

@@ -1,12 +1,12 @@
 //! Running suites side by side, so that the processors work while tests wait for leases and timeouts.
 //!
 //! ```text
-//!  first lane    suites that keep a processor busy ───────────────┬─▶ later suites
-//!  second lane   suites that mostly wait ─────────────────────────┼─▶ later suites
-//!  background    builds for the later suites, clippy, redo ───────┘
+//!  first lane    suites that keep a processor busy ──────────────────────▶ later suites
+//!  second lane   suites that mostly wait ──▶ until another lane is done ─▶ later suites
+//!  background    builds for the later suites, clippy, redo
 //! ```
 
-use std::sync::{Barrier, Mutex, mpsc};
+use std::sync::{Mutex, mpsc};
 use std::time::Instant;
 
 use anyhow::Result;
@@ -45,26 +45,36 @@ pub fn run(suites: &[Suite], major: PgMajor, full: bool) -> Result<Tally> {
             .iter()
             .filter(move |suite| suite.lane(major) == lane && runner.prepare(suite))
     };
-    let foreground = [Lane::Busy, Lane::Waiting].map(|lane| prepared(lane).collect::<Vec<_>>());
+    let [busy, waiting] = [Lane::Busy, Lane::Waiting].map(|lane| prepared(lane).collect::<Vec<_>>());
     let (ready, later) = mpsc::channel();
     let later = &Mutex::new(later);
-    // Two busy suites beside the builds would come close to their time limits.
-    let halfway = &Barrier::new(foreground.len());
+    let later = move || std::iter::from_fn(move || later.lock().ok()?.recv().ok());
+    let (done, another_is_done) = mpsc::channel();
+    let done = &done;
     std::thread::scope(|scope| {
-        for (own, port_base) in foreground.into_iter().zip(PORT_BASES) {
-            let later = std::iter::from_fn(|| later.lock().ok()?.recv().ok());
-            scope.spawn(move || {
-                own.into_iter().for_each(|suite| runner.run(suite, port_base));
-                halfway.wait();
-                later.for_each(|suite| runner.run(suite, port_base));
-            });
-        }
+        scope.spawn(move || {
+            busy.into_iter()
+                .for_each(|suite| runner.run(suite, PORT_BASES[0]));
+            // The second lane may have ended.
+            let _ = done.send(());
+            later().for_each(|suite| runner.run(suite, PORT_BASES[0]));
+        });
+        scope.spawn(move || {
+            waiting
+                .into_iter()
+                .for_each(|suite| runner.run(suite, PORT_BASES[1]));
+            // Two busy suites beside the builds would come close to their time limits.
+            another_is_done.recv().expect("the sender outlives the lanes");
+            later().for_each(|suite| runner.run(suite, PORT_BASES[1]));
+        });
         scope.spawn(move || {
             // Linux accepts a thread ID in place of a process ID here. Without the lower priority the suites work as well.
             let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
             prepared(Lane::Later)
                 .for_each(|suite| ready.send(suite).expect("the receiver outlives the lanes"));
+            drop(ready);
             prepared(Lane::Background).for_each(|suite| runner.run(suite, PORT_BASES[2]));
+            let _ = done.send(());
         });
     });
     Ok(std::mem::take(

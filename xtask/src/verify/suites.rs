@@ -337,13 +337,13 @@ impl Executables {
 }
 
 fn unit_tests() -> Command {
-    cargo(&[
-        "test",
-        "--release",
-        "--no-fail-fast",
-        "--workspace",
-        "--exclude=pg-quorum-tests",
-    ])
+    let mut command = cargo(&["test", "--release", "--no-fail-fast", "--workspace"]);
+    command.arg("--exclude=pg-quorum-tests");
+    command.env(
+        "RUSTC_WRAPPER",
+        workspace_root().join("xtask/rustc-for-unit-tests"),
+    );
+    command
 }
 
 /// A cargo command for one test of `crates/quorum`, which builds quickly without the rest of the workspace.
