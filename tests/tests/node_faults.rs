@@ -329,7 +329,7 @@ fn rot(cluster: &Cluster, index: usize, keys: &[PageKey]) {
         for version in store.view().scan(Space::Pages, &key, &behind) {
             let (version, image) = version.expect("a stored image");
             let mut image = image.to_vec();
-            image[4000] ^= 0x10;
+            image[1] ^= 0x10; // in its checksum: a change of compressed bytes might decode to the same page
             batch.put(Space::Pages, &version.key, version.lsn, image);
             images += 1;
         }
