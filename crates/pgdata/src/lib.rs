@@ -9,7 +9,7 @@
 //! PGDATA/pg_quorum/import.json    the state of the cluster that is being imported
 //! PGDATA/pg_quorum/force          one-shot: the next attach takes the volume by force
 //! PGDATA/pg_quorum/set_aside/     files of earlier runs that are being removed
-//! PGDATA/pg_quorum/tablespaces/   the tablespaces of a replica
+//! PGDATA/pg_quorum/tablespaces/   the tablespaces of a replica, unless they have another disk
 //! ```
 //!
 //! [`Builder`], [`wal_files`] and [`Opening`] fill a directory with a volume's content.
