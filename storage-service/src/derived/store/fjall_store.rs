@@ -1,5 +1,6 @@
 //! A page store on fjall, an LSM tree that keeps large values in separate files, so that compaction moves keys but not
-//! page images. The images come compressed, so the engine compresses neither these files nor its journal.
+//! page images. The images come compressed, so the engine compresses neither these files nor its journal. A store
+//! keeps the settings for its files from its creation, so those of earlier versions still try to compress.
 //!
 //! The engine's journal is needed only for data that has not been flushed, and nothing depends on such data. A journal
 //! that was damaged by a power failure, so that the engine does not open it, is therefore replaced with an empty one.
