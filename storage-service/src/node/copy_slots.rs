@@ -31,29 +31,36 @@ type Channels = HashMap<String, Option<Channel>>;
 /// Runs until the task is aborted.
 pub async fn run(segment: Arc<Segment>) {
     let mut channels = Channels::new();
-    for turn in 0.. {
+    let mut was_answered = false;
+    for round in 0.. {
         tokio::time::sleep(INTERVAL).await;
-        if let Some(membership) = segment.membership()
-            && let Err(error) = copy_newest(&segment, &membership, turn, &mut channels).await
-        {
-            tracing::warn!(node = %segment.settings().node, "the replication slots could not be copied: {error}");
+        let Some(membership) = segment.membership() else {
+            continue;
+        };
+        let turn = was_answered.then_some(round);
+        match copy_newest(&segment, &membership, turn, &mut channels).await {
+            Ok(is_answered) => was_answered = is_answered,
+            Err(error) => {
+                tracing::warn!(node = %segment.settings().node, "the replication slots could not be copied: {error}");
+            }
         }
     }
 }
 
+/// Asks the peer whose turn it is, or else all of them. Returns whether the answers were enough.
 async fn copy_newest(
     segment: &Arc<Segment>,
     membership: &Membership,
-    turn: usize,
+    turn: Option<usize>,
     channels: &mut Channels,
-) -> std::io::Result<()> {
+) -> std::io::Result<bool> {
     channels.retain(|address, _| membership.members.iter().any(|member| member.address == *address));
     let own = Arc::clone(segment);
     let known = spawn_blocking(move || own.slots_version()).await?;
     let mut questions = Vec::new();
     let mut peers: Vec<_> = membership.members.iter().collect();
     peers.retain(|member| member.segment != segment.id());
-    if known.is_some() && !peers.is_empty() {
+    if let Some(turn) = turn.filter(|_| known.is_some() && !peers.is_empty()) {
         peers = vec![peers[turn % peers.len()]];
     }
     for peer in peers {
@@ -65,10 +72,11 @@ async fn copy_newest(
     let answers: HashMap<_, _> = join_all(questions).await.into_iter().flatten().collect();
     // Only a read quorum is certain to have what this segment has acknowledged before its file was damaged.
     if known.is_none() && !QuorumSet::of(membership).is_read_quorum(|peer| answers.contains_key(&peer)) {
-        return Ok(());
+        return Ok(false);
     }
-    let own = Arc::clone(segment);
-    spawn_blocking(move || own.adopt_slots(SavedSlots::newest(answers.into_values()))).await?
+    let (own, is_answered) = (Arc::clone(segment), !answers.is_empty());
+    spawn_blocking(move || own.adopt_slots(SavedSlots::newest(answers.into_values()))).await??;
+    Ok(is_answered)
 }
 
 /// Returns a peer's slots, or the default if it has nothing newer. Returns `None` without an answer.

@@ -94,7 +94,8 @@ impl MetaFile {
         Ok((meta, is_whole))
     }
 
-    /// Reads the metadata, and repairs a damaged copy.
+    /// Reads the metadata, and repairs a damaged copy. An earlier format is replaced, so that an earlier program refuses the
+    /// segment before it has anything else that such a program cannot read.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -118,6 +119,8 @@ impl MetaFile {
         };
         if !is_whole {
             tracing::warn!(%node, "one of the two copies in {} is damaged and is being rewritten", path.display());
+        }
+        if read(&*file.disk, &path).map_err(io_error)? != Some(two_copies(&meta)) {
             file.write(&meta).map_err(io_error)?;
         }
         file.keep_reserve();
@@ -255,10 +258,16 @@ mod tests {
     }
 
     #[test]
-    fn the_metadata_of_an_older_version_is_read() {
+    fn the_metadata_of_an_older_version_is_read_and_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let meta = format(dir.path());
-        std::fs::write(dir.path().join(FILE_NAME), encode_meta(&meta)).unwrap();
-        assert_eq!(open(dir.path()).unwrap().1, meta);
+        let (meta, path) = (format(dir.path()), dir.path().join(FILE_NAME));
+        let mut format_4 = two_copies(&meta);
+        let second_copy = format_4.len() / 2;
+        (format_4[8], format_4[second_copy + 8]) = (4, 4);
+        for older in [encode_meta(&meta), format_4] {
+            std::fs::write(&path, older).unwrap();
+            assert_eq!(open(dir.path()).unwrap().1, meta);
+            assert_eq!(std::fs::read(&path).unwrap(), two_copies(&meta));
+        }
     }
 }

@@ -18,7 +18,7 @@ use types::{
 };
 use wal::ControlFile;
 
-use super::clear::{read_directory, remove_tree, unlink_tablespace};
+use super::clear::{read_directory, remove_tree, set_aside_private_tablespaces, unlink_tablespace};
 use super::private_tablespace;
 use super::reconcile::{self, Tablespace};
 use super::state_files::{Origin, origins_to_file, with_crc};
@@ -229,6 +229,7 @@ impl<'a> Builder<'a> {
 
     fn make_files(&self, unlogged: &HashSet<RelFileNode>) -> Result<()> {
         for tablespace in &self.tablespaces {
+            remove_private_leftovers(self.layout, &self.place, tablespace);
             make_tablespace(self.layout, &self.place, tablespace)?;
         }
         for database in &self.databases {
@@ -261,7 +262,7 @@ impl<'a> Builder<'a> {
         if let TablespacePlace::AsRecorded(id) = &self.place {
             reconcile::remove_tablespaces(self.layout, &self.tablespaces, *id)?;
         }
-        private_tablespace::remove_inner_files(self.layout)?;
+        set_aside_private_tablespaces(self.layout)?;
         reconcile::remove_others(self.layout, &volume, &self.tablespaces)?;
         for database in &self.databases {
             make_database(self.layout, database)?;
@@ -440,12 +441,19 @@ fn keep_tablespace(layout: &Layout, place: &TablespacePlace, tablespace: &Tables
     }
     let private = private_tablespace::location_of(layout, &link);
     remove_tree(&link)?;
-    let made = make_tablespace(layout, place, tablespace);
-    let Some(private) = private else {
-        return made;
-    };
-    let moved = made.and_then(|()| move_files(layout, &private, place, tablespace));
-    remove_tree(&private).and(moved)
+    make_tablespace(layout, place, tablespace)?;
+    if let Some(private) = private {
+        move_files(layout, &private, place, tablespace)?;
+    }
+    remove_private_leftovers(layout, place, tablespace);
+    Ok(())
+}
+
+/// Removes what a writer's directory has left in a tablespace's location when it was a replica's.
+fn remove_private_leftovers(layout: &Layout, place: &TablespacePlace, tablespace: &Tablespace) {
+    if let (TablespacePlace::AsRecorded(_), Some(location)) = (place, recorded_location(tablespace)) {
+        private_tablespace::remove_leftovers(layout, tablespace.spc, &location);
+    }
 }
 
 /// Moves the files in the location `from` into a new, empty tablespace. It stays empty if it is on another mount.
@@ -768,6 +776,9 @@ mod tests {
         std::os::unix::fs::symlink(target, copy.join("pg_tblspc/16400")).unwrap();
         crate::unlink_tablespaces(&copy).unwrap();
         assert!(file.exists());
+        // A takeover was killed after it had removed the link.
+        fs::remove_file(original.join("pg_tblspc/16400")).unwrap();
+        build_with_tablespace(&original, location.path(), TablespacePlace::Private, Files::None);
         assert_eq!(read_directory(location.path()).unwrap().len(), 1);
         crate::unlink_tablespaces(&original).unwrap();
         assert_eq!(read_directory(location.path()).unwrap().len(), 0);

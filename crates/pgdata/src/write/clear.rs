@@ -84,13 +84,13 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
     }
     let keeps_relations = keep == Keep::Pages;
     if old_files == OldFiles::SetAside {
-        set_aside(layout, keeps_relations)?;
+        set_aside_old_files(layout, keeps_relations)?;
     }
     if !keeps_relations {
         empty_databases(&layout.join("base"))?;
         empty_directory(&layout.join("global"), &["pg_control"])?;
         clear_tablespaces(layout, volume)?;
-        private_tablespace::remove_inner_files(layout)?;
+        remove_tree(&layout.join(OWN_DIRECTORY).join(private_tablespace::DIRECTORY))?;
     }
     for directory in ALWAYS_EMPTIED {
         empty_directory(&layout.join(directory), &[])?;
@@ -102,19 +102,34 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
     remove_file(&layout.join("pg_logical/replorigin_checkpoint"))
 }
 
-fn set_aside(layout: &Layout, keeps_relations: bool) -> Result<()> {
+fn set_aside_old_files(layout: &Layout, keeps_relations: bool) -> Result<()> {
+    let mut entries = read_directory(&layout.join("pg_wal"))?;
+    entries.retain(|entry| !is_directory(&entry.path()));
+    if !keeps_relations {
+        entries.extend(read_directory(&layout.join("base"))?);
+        set_aside_private_tablespaces(layout)?;
+    }
+    set_aside(layout, &entries)
+}
+
+/// Sets aside the tablespaces that a replica has in the data directory.
+pub(super) fn set_aside_private_tablespaces(layout: &Layout) -> Result<()> {
+    let own = layout.join(OWN_DIRECTORY);
+    if !own.join(private_tablespace::DIRECTORY).exists() {
+        return Ok(());
+    }
+    let mut entries = read_directory(&own)?;
+    entries.retain(|entry| entry.file_name() == private_tablespace::DIRECTORY);
+    set_aside(layout, &entries)
+}
+
+fn set_aside(layout: &Layout, entries: &[fs::DirEntry]) -> Result<()> {
     let aside = layout
         .join(OWN_DIRECTORY)
         .join(SET_ASIDE)
         .join(Uuid::new_v4().to_string());
     fs::create_dir_all(&aside).map_err(Failure::file("create directory", &aside))?;
-    let mut databases = read_directory(&layout.join("base"))?;
-    databases.retain(|_| !keeps_relations);
-    let mut segments = read_directory(&layout.join("pg_wal"))?;
-    segments.retain(|entry| !is_directory(&entry.path()));
-    let mut private = read_directory(&layout.join(OWN_DIRECTORY))?;
-    private.retain(|entry| !keeps_relations && entry.file_name() == private_tablespace::DIRECTORY);
-    for entry in databases.iter().chain(&segments).chain(&private) {
+    for entry in entries {
         match fs::rename(entry.path(), aside.join(entry.file_name())) {
             // A link led to another file system. The entry is removed there instead.
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
@@ -179,7 +194,7 @@ pub fn unlink_tablespaces(layout: &Layout) -> Result<()> {
 
 /// Removes a directory or link in `pg_tblspc`, and a replica's own files outside the data directory that it leads to.
 pub(super) fn unlink_tablespace(layout: &Layout, link: &Path) -> Result<()> {
-    private_tablespace::remove_outer_files(layout, link)?;
+    private_tablespace::remove_outer_files(layout, link);
     remove_tree(link)
 }
 
