@@ -486,7 +486,9 @@ fn flip_a_byte_in_the_middle(path: &Path) {
         .write(true)
         .open(path)
         .expect("open the log");
-    let middle = file.metadata().expect("its size").len() / 2;
+    // The frames may be followed by zeros.
+    let content = fs::read(path).expect("read the log");
+    let middle = content.iter().rposition(|byte| *byte != 0).expect("frames") as u64 / 2;
     let mut byte = [0];
     file.seek(SeekFrom::Start(middle)).expect("seek");
     file.read_exact(&mut byte).expect("read");

@@ -21,6 +21,7 @@ use wal::{WalLayout, split_run};
 
 use super::frame::{ChecksumSeed, FILE_HEADER_BYTES, FileHeader, Frame};
 use super::mend::Hole;
+use super::preallocation::{Preallocation, write_zeros};
 use super::read::Hints;
 use super::recover::{self, FramePlace, LogError, LogFile, PLACE_DISTANCE_BYTES, Recovered, Scan, file_path};
 use crate::abort::AbortOnPanic;
@@ -31,12 +32,6 @@ use crate::metrics::Latency;
 const MAX_QUEUED_BYTES: usize = 32 << 20;
 /// Maximum bytes of one write. A larger batch is written alone.
 const MAX_WRITE_BYTES: usize = 8 << 20;
-/// The least and the most zeros to write after the frames. Syncing bytes inside a file costs less than syncing a longer file,
-/// but one commit has to wait for the zeros.
-const LEAST_AHEAD_BYTES: u64 = 16 << 10;
-const MOST_AHEAD_BYTES: u64 = 256 << 10;
-/// Size from which a write extends the file itself, without zeros written ahead.
-const LARGE_WRITE_BYTES: u64 = 32 << 10;
 /// Size from which a group is left to the writer thread, so that its connection can receive the next one meanwhile.
 const HANDED_OVER_BYTES: usize = 64 << 10;
 /// Capacity of the write buffer to keep between writes.
@@ -196,9 +191,8 @@ pub struct HotLog {
     pub(super) holes: Mutex<Vec<Hole>>,
     /// The positions from which log is held. Locked first, and while files are trimmed, linked or mended.
     pub(super) holds: Mutex<Vec<Weak<Lsn>>>,
-    /// Held while the last file is written or closed. Locked before the queue and the contents. Counts the bytes since
-    /// the last large write.
-    last_file: Mutex<u64>,
+    /// Held while the last file is written or closed. Locked before the queue and the contents.
+    last_file: Mutex<Preallocation>,
     observer: OnceLock<Weak<dyn LogObserver>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     pub counters: LogCounters,
@@ -616,7 +610,7 @@ impl HotLog {
 
     fn write_and_sync(&self, mut frames: Vec<Frame>, buffer: &mut BytesMut) -> io::Result<Lsn> {
         self.check_reserve(0)?;
-        let mut small_bytes = self.last_file.lock();
+        let mut preallocation = self.last_file.lock();
         let (number, tail) = self.tail_with_room()?;
         buffer.clear();
         let mut offsets = Vec::with_capacity(frames.len());
@@ -625,7 +619,7 @@ impl HotLog {
             frame.synced_bytes = tail.bytes;
             frame.write_seeded(tail.seed, buffer);
         }
-        let allocated = self.allocate_ahead(&tail, buffer.len() as u64, &mut small_bytes);
+        let allocated = self.allocate_ahead(&tail, buffer.len() as u64, &mut preallocation);
         let started = Instant::now();
         tail.file.write_at(buffer, tail.bytes)?;
         if !self.settings.sync_delay.is_zero() {
@@ -661,26 +655,15 @@ impl HotLog {
         Ok(contents.scl)
     }
 
-    /// Writes zeros after the place of a small write, so that most syncs need not record a longer file. Returns the
-    /// resulting length of the file. A failure is ignored, because there may be room for the frames even if there is
-    /// none for the zeros. Their number grows with the run of small writes, so that a bulk load between commits is not
-    /// written twice, and a clone that is hardly written stays small.
-    fn allocate_ahead(&self, tail: &LogFile, bytes: u64, small_bytes: &mut u64) -> u64 {
-        *small_bytes = if bytes < LARGE_WRITE_BYTES {
-            *small_bytes + bytes
-        } else {
-            0
-        };
+    /// Writes zeros after the place of a write of `bytes`, if they are due. Returns how far the file is allocated then. A
+    /// failure is ignored, because there may be room for the frames even if there is none for the zeros.
+    fn allocate_ahead(&self, tail: &LogFile, bytes: u64, preallocation: &mut Preallocation) -> u64 {
         let end = tail.bytes + bytes;
-        if end <= tail.allocated || bytes >= LARGE_WRITE_BYTES || end >= self.settings.file_bytes {
-            return tail.allocated;
-        }
-        let ahead = (*small_bytes).clamp(LEAST_AHEAD_BYTES, MOST_AHEAD_BYTES);
-        let until = (end + ahead).min(self.settings.file_bytes);
-        let zeros = vec![0; (until - tail.allocated) as usize];
-        match tail.file.write_at(&zeros, tail.allocated) {
-            Ok(()) => tail.allocated + zeros.len() as u64,
-            Err(_) => tail.allocated,
+        let until = (end + preallocation.after_write(bytes)).min(self.settings.file_bytes);
+        if end > tail.allocated && until > end && write_zeros(&*tail.file, end..until).is_ok() {
+            until
+        } else {
+            tail.allocated
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! * [`frame`]: the bytes on disk
 //! * `hot_log`: append, group fdatasync, cut
+//! * `preallocation`: zeros after the last frame
 //! * `recover`: which parts of the files count after a restart, and which are damaged
 //! * `mend`: repair of damaged places with peers' records
 //! * `read`: records in LSN order, single records, runs for peers
@@ -14,6 +15,7 @@
 pub mod frame;
 mod hot_log;
 mod mend;
+mod preallocation;
 mod read;
 mod recent_syncs;
 mod recover;

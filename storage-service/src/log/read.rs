@@ -13,8 +13,8 @@ use super::hot_log::HotLog;
 use super::recover::{FramePlace, LogFile, counts_until};
 use super::{LogPosition, LogRecords, RecordRun};
 
-/// Bytes to read first, in the hope that they contain a whole frame.
-const FIRST_READ_BYTES: usize = 16 << 10;
+/// The fewest bytes to read at a time. They may contain many frames.
+const LEAST_READ_BYTES: usize = 16 << 10;
 /// Number of readers that can continue where they stopped.
 const HINTS: usize = 16;
 /// Maximum bytes of records to read together.
@@ -77,12 +77,36 @@ struct Walk {
     place: FramePlace,
     /// End of the last record that was returned.
     end: Lsn,
+    /// The bytes of the last read, and where they begin.
+    last_read: Option<(FramePlace, Bytes)>,
 }
 
 impl Walk {
     fn file(&self, number: u64) -> Option<&LogFile> {
         let index = self.files.binary_search_by_key(&number, |(number, _)| *number);
         index.ok().map(|index| &self.files[index].1)
+    }
+
+    /// Returns the file's bytes from `place` on: at least `wanted`, unless it ends before.
+    fn bytes_at(&mut self, file: &LogFile, place: FramePlace, wanted: usize) -> io::Result<Bytes> {
+        let known = match &self.last_read {
+            Some((from, bytes)) if from.file == place.file && from.offset <= place.offset => {
+                bytes.slice(bytes.len().min((place.offset - from.offset) as usize)..)
+            }
+            _ => Bytes::new(),
+        };
+        let left = (file.bytes - place.offset) as usize;
+        if known.len() >= wanted.min(left) {
+            return Ok(known);
+        }
+        let mut bytes = BytesMut::zeroed(wanted.max(LEAST_READ_BYTES).min(left));
+        let (copied, rest) = bytes.split_at_mut(known.len());
+        copied.copy_from_slice(&known);
+        let filled = file.file.read_at(rest, place.offset + known.len() as u64)?;
+        bytes.truncate(known.len() + filled);
+        let bytes = bytes.freeze();
+        self.last_read = Some((place, bytes.clone()));
+        Ok(bytes)
     }
 
     /// Returns the next frame with records after `end`, or `None` at the end of the log.
@@ -99,9 +123,7 @@ impl Walk {
                 continue;
             }
             let place = self.place;
-            let mut bytes = BytesMut::zeroed(FIRST_READ_BYTES.min((file.bytes - place.offset) as usize));
-            let filled = file.file.read_at(&mut bytes, place.offset)?;
-            bytes.truncate(filled);
+            let bytes = self.bytes_at(&file, place, FRAME_HEADER_BYTES)?;
             let wrong = || {
                 corrupt(format!(
                     "{} at {}: no valid frame",
@@ -127,18 +149,13 @@ impl Walk {
                     header.previous_end
                 )));
             }
-            let have = bytes.len().min(header.frame_bytes);
-            bytes.resize(header.frame_bytes, 0);
-            let missing = header.frame_bytes - have;
-            if missing > 0
-                && file
-                    .file
-                    .read_at(&mut bytes[have..], place.offset + have as u64)?
-                    != missing
-            {
+            let bytes = self.bytes_at(&file, place, header.frame_bytes)?;
+            if bytes.len() < header.frame_bytes {
                 return Err(wrong());
             }
-            let frame = header.frame(&bytes.freeze(), file.seed).ok_or_else(wrong)?;
+            let frame = header
+                .frame(&bytes.slice(..header.frame_bytes), file.seed)
+                .ok_or_else(wrong)?;
             return Ok(Some(Part {
                 frame,
                 place,
@@ -381,6 +398,7 @@ impl HotLog {
             generation,
             place,
             end: previous_end,
+            last_read: None,
         }))
     }
 }
@@ -431,5 +449,3 @@ pub(super) fn is_record(bytes: &[u8]) -> bool {
     word(0) as usize == bytes.len()
         && word(RECORD_CRC_OFFSET) == crc32c::crc32c_append(body, &header[..RECORD_CRC_OFFSET])
 }
-
-const _: () = assert!(FRAME_HEADER_BYTES < FIRST_READ_BYTES);

@@ -134,6 +134,7 @@ impl Stream for Feed {
             return Poll::Ready(Some(message));
         }
         let waiting_bytes = shared.window.lock().end().bytes_since(lane.sent);
+        let hedge_at = lane.hedge_at(shared.hedge.lock().due_at(&shared.limits), now);
         if lane.may_send(waiting_bytes, &shared.limits, now) {
             match feed.next_batch(lane.sent) {
                 Ok(None) => lane.on_source(),
@@ -156,7 +157,8 @@ impl Stream for Feed {
             return Poll::Ready(Some(message));
         }
         lane.waker = Some(cx.waker().clone());
-        let due = lane.next_look(&shared.limits, now).into();
+        let next_look = lane.next_look(&shared.limits, now);
+        let due = hedge_at.map_or(next_look, |at| at.min(next_look)).into();
         if feed.timer.is_elapsed() || due < feed.timer.deadline() {
             feed.timer.as_mut().reset(due);
         }

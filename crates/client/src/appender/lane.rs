@@ -189,6 +189,12 @@ impl Lane {
         }
     }
 
+    /// Ends a deferral at `due` at the latest. Returns that moment if it is still to come.
+    pub fn hedge_at(&mut self, due: Option<Instant>, now: Instant) -> Option<Instant> {
+        self.deferred_until.take_if(|_| due.is_some_and(|due| due <= now));
+        due.filter(|_| self.deferred_until > Some(now))
+    }
+
     /// Whether another batch may be sent while `waiting_bytes` of log are waiting.
     pub fn may_send(&self, waiting_bytes: u64, limits: &AppendLimits, now: Instant) -> bool {
         let most = match waiting_bytes >= limits.pipelined_bytes as u64 {
@@ -344,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deferred_segment_gets_small_messages_later_and_large_ones_immediately() {
+    fn a_deferred_segment_waits_unless_there_is_much_to_send_or_the_quorum_is_late() {
         let now = Instant::now();
         let mut lane = Lane::new();
         lane.open();
@@ -354,6 +360,12 @@ mod tests {
         assert!(lane.may_send(MUCH, &LIMITS, now));
         assert_eq!(lane.next_look(&LIMITS, now), now + LIMITS.deferral);
         assert!(lane.may_send(1, &LIMITS, now + LIMITS.deferral));
+
+        let late = now + LIMITS.least_hedge;
+        assert_eq!(lane.hedge_at(Some(late), now), Some(late));
+        assert!(!lane.may_send(1, &LIMITS, late));
+        assert_eq!(lane.hedge_at(Some(late), late), None);
+        assert!(lane.may_send(1, &LIMITS, late));
     }
 
     #[test]

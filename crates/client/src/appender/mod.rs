@@ -15,6 +15,7 @@
 
 mod addresses;
 mod feed;
+mod hedge;
 mod lane;
 mod members;
 mod session;
@@ -33,6 +34,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use types::{Epoch, Lsn, SegmentId};
 
+use self::hedge::Hedge;
 pub use self::lane::LaneState;
 use self::members::{Link, Members};
 pub use self::source::{NoWalSource, WalBatch, WalSource, WalSourceError};
@@ -50,8 +52,10 @@ pub struct AppendLimits {
     /// Every message costs a sync and two context switches, whatever its size.
     pub pipelined_bytes: usize,
     /// How long such a small message waits for a segment whose last acknowledgement came after the quorum's. The segments that
-    /// formed that quorum never wait, so a commit is delayed only if one of them slows down, and by no more than this.
+    /// formed that quorum never wait, so a commit is delayed only if one of them slows down.
     pub deferral: Duration,
+    /// The deferral ends early when the quorum takes twice its usual time, and at least this long.
+    pub least_hedge: Duration,
     /// Sending to a segment pauses at this many unacknowledged bytes of records.
     pub bytes_in_flight: usize,
     /// Bytes of records in one message. A larger record takes several messages.
@@ -68,7 +72,8 @@ impl AppendLimits {
     pub const DEFAULT: AppendLimits = AppendLimits {
         messages_in_flight: 8,
         pipelined_bytes: 64 << 10,
-        deferral: Duration::from_millis(3),
+        deferral: Duration::from_millis(12),
+        least_hedge: Duration::from_millis(3),
         bytes_in_flight: 4 << 20,
         message_bytes: 1 << 20,
         window_bytes: 4 << 20,
@@ -98,7 +103,7 @@ pub struct Appender {
     finder: JoinHandle<()>,
 }
 
-/// Locks are taken in this order: members, watermarks, a lane, window.
+/// Locks are taken in this order: members, watermarks, a lane, window, hedge.
 pub(crate) struct Shared {
     epoch: Epoch,
     members: watch::Sender<Members>,
@@ -109,6 +114,7 @@ pub(crate) struct Shared {
     limits: AppendLimits,
     pub transport: Transport,
     window: Mutex<Window>,
+    hedge: Mutex<Hedge>,
     watermarks: Mutex<Watermarks>,
     durability: watch::Sender<Durability>,
     /// The VDL in `durability`, for the feeds.
@@ -140,6 +146,7 @@ impl Appender {
         });
         let shared = Arc::new(Shared {
             window: Mutex::new(Window::new(appended_to, limits.window_bytes)),
+            hedge: Mutex::default(),
             watermarks: Mutex::new(Watermarks::new(attachment.epoch, attachment.quorum())),
             durability,
             vdl: AtomicU64::new(0),
@@ -166,6 +173,7 @@ impl Appender {
         let end = batch.end;
         let now = Instant::now();
         self.shared.window.lock().push(batch);
+        self.shared.hedge.lock().on_appended(end, now);
         for link in &self.shared.members.borrow().links {
             link.lane.lock().on_appended(end, now);
         }
@@ -343,6 +351,7 @@ impl Shared {
         if let Some(vdl) = moved {
             // Two replies may race here on a multi-thread runtime. The higher VDL wins.
             self.vdl.fetch_max(vdl.0, Ordering::AcqRel);
+            self.hedge.lock().on_durable(vdl, &self.limits, Instant::now());
             self.durability.send_if_modified(|state| {
                 let is_news = state.vdl < vdl;
                 state.vdl = state.vdl.max(vdl);

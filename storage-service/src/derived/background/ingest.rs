@@ -22,8 +22,11 @@ use crate::derived::state::marks::Mark;
 use crate::derived::state::meta_key::{MetaKey, MetaValue};
 use crate::derived::state::record_changes::{Changes, Known, SizeCache};
 
-/// How long to let records accumulate before indexing them.
-const GATHER_FOR: Duration = Duration::from_millis(20);
+/// How long to let records accumulate before indexing them: after much log, and after little.
+const SHORT_GATHERING: Duration = Duration::from_millis(20);
+const LONG_GATHERING: Duration = Duration::from_millis(100);
+/// How much log between two gatherings is much.
+const MUCH_BYTES: u64 = 256 << 10;
 /// How long to wait before retrying a failed batch. The log may be repaired from a peer in the meantime.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -32,6 +35,7 @@ pub fn run(engine: &Arc<Engine>) {
     let mut own = Own::default();
     let mut sizes_of_cuts = 0;
     let mut view = engine.view.clone();
+    let mut gathered_after = Lsn::INVALID;
     while !engine.is_stopping() {
         let cuts = engine.state.read().cuts;
         if cuts != sizes_of_cuts {
@@ -42,8 +46,11 @@ pub fn run(engine: &Arc<Engine>) {
         match ingest_batch(engine, &mut own, cuts) {
             Ok(Progress::Went) => engine.clear_failure(BackgroundWork::Indexing),
             Ok(Progress::NothingNew) => {
+                let indexed = engine.state.read().indexed;
+                let is_much =
+                    indexed.bytes_since(std::mem::replace(&mut gathered_after, indexed)) >= MUCH_BYTES;
                 wait_for_log(engine, &mut view);
-                gather(engine);
+                gather(engine, if is_much { SHORT_GATHERING } else { LONG_GATHERING });
             }
             Err(DerivedError::Stopping) => return,
             Err(error) => {
@@ -75,9 +82,9 @@ fn wait_for_log(
 
 /// Lets records accumulate for a moment, unless a reader is waiting for them. This saves the foreground's commits more
 /// than it costs.
-fn gather(engine: &Engine) {
+fn gather(engine: &Engine, duration: Duration) {
     let is_awake = |wanted| wanted > engine.state.read().indexed || engine.is_stopping();
-    engine.index_demand.sleep(GATHER_FOR, is_awake);
+    engine.index_demand.sleep(duration, is_awake);
 }
 
 /// The data that the thread keeps from one batch to the next.
