@@ -12,6 +12,11 @@ use crate::shared::{self, SharedState};
 
 /// How much longer a commit may take while another session loads data than it takes alone.
 const QUEUE_TIME: Duration = Duration::from_millis(3);
+/// The same for the first commit after [`QUIET_TIME`] without any. With a longer queue, a load and the nodes work at the same time.
+const QUIET_QUEUE_TIME: Duration = Duration::from_millis(40);
+const QUIET_TIME: Duration = Duration::from_secs(1);
+/// The most bytes that the longer queue may have.
+const MOST_QUIET_BYTES: u64 = 4 << 20;
 /// How many bytes to allow at any speed. With less, the nodes would need a sync for each small message.
 const LEAST_BYTES: u64 = 128 << 10;
 /// How often to keep the queue short for one period, to measure how long WAL takes when nothing is ahead of it.
@@ -96,9 +101,13 @@ impl Latency {
 
 /// Returns how many bytes may be in the queue. With less than what becomes durable within the latency, the nodes would
 /// wait for WAL.
-fn allowance(bytes_per_second: f64, latency: Duration) -> u64 {
-    let bytes = bytes_per_second * (latency + QUEUE_TIME).as_secs_f64();
-    (bytes as u64).max(LEAST_BYTES)
+fn allowance(bytes_per_second: f64, latency: Duration, without_commits: Duration) -> u64 {
+    let bytes_for = |queue_time: Duration| (bytes_per_second * (latency + queue_time).as_secs_f64()) as u64;
+    let least = match without_commits >= QUIET_TIME {
+        true => bytes_for(QUIET_QUEUE_TIME).clamp(LEAST_BYTES, MOST_QUIET_BYTES),
+        false => LEAST_BYTES,
+    };
+    bytes_for(QUEUE_TIME).max(least)
 }
 
 /// The link worker's part of backpressure.
@@ -107,6 +116,8 @@ pub struct Backpressure {
     speed: Speed,
     latency: Latency,
     lateness: Lateness,
+    /// The number of commits so far, and when it last changed.
+    commits: (u32, Instant),
     next_signals: Instant,
 }
 
@@ -117,6 +128,7 @@ impl Backpressure {
             speed: Speed::new(vdl, now),
             latency: Latency::new(now),
             lateness: Lateness::default(),
+            commits: (state.commit_arrivals.count(), now),
             next_signals: now,
         }
     }
@@ -137,9 +149,13 @@ impl Backpressure {
     pub fn look(&mut self, state: &SharedState) {
         let now = Instant::now();
         if let Some(speed) = self.speed.measure(state.vdl(), now) {
+            let commits = state.commit_arrivals.count();
+            if commits != self.commits.0 {
+                self.commits = (commits, now);
+            }
             state.publish_wal_allowance(match self.latency.probe(now) {
                 true => LEAST_BYTES,
-                false => allowance(speed, self.latency.least()),
+                false => allowance(speed, self.latency.least(), now - self.commits.1),
             });
         }
         if now >= self.next_signals && log_limits::is_exceeded(state) {
@@ -187,10 +203,20 @@ mod tests {
         let mut allowed = LEAST_BYTES;
         for _ in 0..100 {
             let speed = (allowed as f64 / latency.as_secs_f64()).min(fastest);
-            allowed = allowance(speed, latency);
+            allowed = allowance(speed, latency, Duration::ZERO);
         }
-        assert_eq!(allowed, allowance(fastest, latency));
+        assert_eq!(allowed, allowance(fastest, latency, Duration::ZERO));
         assert!(allowed as f64 / fastest < (latency + QUEUE_TIME).as_secs_f64() + 0.001);
+    }
+
+    #[test]
+    fn the_queue_is_long_only_while_nobody_commits() {
+        let latency = Duration::from_millis(1);
+        let kilobytes = |speed, without_commits| allowance(speed, latency, without_commits) / 1000;
+        assert_eq!(kilobytes(50.01e6, QUIET_TIME / 2), 200);
+        assert_eq!(kilobytes(50.01e6, QUIET_TIME), 2050);
+        assert_eq!(kilobytes(500e6, QUIET_TIME), MOST_QUIET_BYTES / 1000);
+        assert_eq!(kilobytes(0.0, QUIET_TIME), LEAST_BYTES / 1000);
     }
 
     #[test]
