@@ -32,8 +32,6 @@ const PULLED_AHEAD_BYTES: u64 = 8 << 20;
 const KEEPALIVE: Duration = Duration::from_secs(3);
 /// How many rounds of gossip to leave out while all members have the same log and nothing changes.
 const SKIPPED_ROUNDS: u32 = 20;
-/// How many to leave out while the writer's records arrive, so that nothing needs to be pulled.
-const SKIPPED_ROUNDS_WITH_WRITER: u32 = 3;
 
 /// The reason why a peer did not provide the requested log.
 #[derive(Debug, thiserror::Error)]
@@ -66,10 +64,9 @@ impl Segment {
     /// Gossips and pulls until the task is aborted.
     pub async fn catch_up(self: Arc<Segment>) {
         let mut clients: HashMap<String, PeerClient<Channel>> = HashMap::new();
-        // The first round is never left out, because it finds a directory that was rolled back.
-        let (mut agreed, mut skipped) = (None, u32::MAX);
+        let mut scl_before = Lsn::INVALID;
+        let (mut agreed, mut skipped) = (None, 0);
         loop {
-            let scl_before = self.log.scl();
             let pause = tokio::time::timeout(self.settings.gossip_interval, self.catch_up_now.notified());
             let is_urgent = pause.await.is_ok();
             let Some(membership) = self.membership() else {
@@ -77,16 +74,10 @@ impl Segment {
             };
             let view = *self.view.borrow();
             let state = Some((view, membership.clone()));
-            let has_differing_peer = self.has_differing_peer.swap(false, Ordering::Relaxed);
-            let skippable = if view.scl > scl_before && scl_before.is_valid() {
-                SKIPPED_ROUNDS_WITH_WRITER
-            } else if state == agreed && !has_differing_peer {
-                SKIPPED_ROUNDS
-            } else {
-                0
-            };
+            let has_news =
+                self.has_differing_peer.swap(false, Ordering::Relaxed) || is_urgent || !self.is_log_sound();
             // Members take turns at an archive by their recent reports.
-            if skipped < skippable && !is_urgent && self.is_log_sound() && self.archive.own().is_none() {
+            if state == agreed && !has_news && self.archive.own().is_none() && skipped < SKIPPED_ROUNDS {
                 skipped += 1;
                 continue;
             }
@@ -118,7 +109,10 @@ impl Segment {
             self.see_whether_left_behind();
 
             // While the writer is sending, the log grows without a pull.
-            if is_urgent || self.log.scl() == scl_before {
+            let scl = self.with_machine(|machine| machine.scl());
+            let stands_still = scl == scl_before;
+            scl_before = scl;
+            if is_urgent || stands_still {
                 self.pull_what_is_wanted(&peers).await;
             }
         }
