@@ -1,5 +1,6 @@
 //! Short forms for the SQL that tests run.
 
+use deployment::{Signal, kill};
 use postgres::{Client, NoTls};
 
 /// Connects to a server.
@@ -45,4 +46,17 @@ pub fn execute(client: &mut Client, statements: &str) {
     if let Err(error) = client.batch_execute(statements) {
         panic!("{statements}: {}", message(&error));
     }
+}
+
+/// Returns the ID of the session's process.
+pub fn backend_pid(client: &mut Client) -> u32 {
+    value(client, "SELECT pg_backend_pid()")
+        .parse()
+        .expect("a process ID")
+}
+
+/// Cancels the running statement of a session that is used again. Before 18, a cancel request sends two signals
+/// (`signal_child`, `postmaster.c` 15.20), and on a busy machine the second one cancels a later statement.
+pub fn cancel(backend_pid: u32) {
+    kill(backend_pid, Signal::INT);
 }

@@ -227,9 +227,7 @@ struct Waiting {
 impl Waiting {
     fn begin(cluster: &Cluster, observer: &mut Client, value: i32) -> Waiting {
         let mut client = cluster.connect();
-        let pid: u32 = sql::value(&mut client, "SELECT pg_backend_pid()")
-            .parse()
-            .expect("a pid");
+        let pid = sql::backend_pid(&mut client);
         let thread = std::thread::spawn(move || {
             // Either outcome is correct. The test only checks when it arrives.
             let _ = client.batch_execute(&format!("INSERT INTO t VALUES ({value})"));

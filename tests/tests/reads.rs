@@ -6,7 +6,7 @@ use deployment::Settings;
 use pg_quorum_tests::checks::check_everything;
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::{background, sql, wait_for};
-use postgres::{Client, NoTls};
+use postgres::Client;
 
 /// Starts a server with some 1500 pages of `t`, and an index on a column of which each value is on every few pages.
 fn cluster(name: &str) -> Cluster {
@@ -100,12 +100,12 @@ fn a_wait_for_pages_that_never_come_is_cancelled_at_once() {
     for node in 0..cluster.nodes.len() {
         cluster.pause_node(node);
     }
-    let token = client.cancel_token();
+    let pid = sql::backend_pid(&mut client);
     let (error, took) = std::thread::scope(|scope| {
         let query = scope.spawn(|| client.simple_query(WHOLE).expect_err("cancelled"));
         std::thread::sleep(Duration::from_millis(500));
         let since = Instant::now();
-        token.cancel_query(NoTls).expect("ask for the cancel");
+        sql::cancel(pid);
         (query.join().expect("the session"), since.elapsed())
     });
     for node in 0..cluster.nodes.len() {

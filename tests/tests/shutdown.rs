@@ -59,9 +59,7 @@ fn killing_one_backend_ends_in_an_attach_with_the_data_intact() {
     let load = ledger.start(&cluster.server, 4);
     load.wait_for_progress(200, Duration::from_secs(60));
     let mut victim = cluster.connect();
-    let pid: u32 = sql::value(&mut victim, "SELECT pg_backend_pid()")
-        .parse()
-        .expect("a pid");
+    let pid = sql::backend_pid(&mut victim);
     kill(pid, Signal::KILL);
     load.wait_for_progress(200, Duration::from_secs(60));
     ledger.finish(load);

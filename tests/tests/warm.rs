@@ -132,9 +132,7 @@ fn a_killed_backend_costs_little_of_the_cache() {
     sql::execute(&mut client, "CHECKPOINT");
     let expected = look(&mut client, "t");
     for round in 1..=3 {
-        let pid = sql::value(&mut client, "SELECT pg_backend_pid()")
-            .parse()
-            .expect("a number");
+        let pid = sql::backend_pid(&mut client);
         kill(pid, Signal::KILL);
         let attached = |round: usize| {
             let log = cluster.server_log();

@@ -7,9 +7,10 @@ use pg_quorum_tests::checks::check_amcheck;
 use pg_quorum_tests::cluster::Cluster;
 use pg_quorum_tests::eviction::cache;
 use pg_quorum_tests::replica::counter;
+use pg_quorum_tests::sql::{backend_pid, cancel};
 use pg_quorum_tests::{is_full, sql};
+use postgres::Client;
 use postgres::error::SqlState;
-use postgres::{Client, NoTls};
 use types::PgMajor;
 
 use crate::{number, start, wait_for_process};
@@ -161,10 +162,7 @@ fn lost_writes_are_noticed(cluster: &Cluster, client: &mut Client) {
 fn a_wait_for_storage_is_canceled(cluster: &Cluster, observer: &mut Client) {
     for (query, expected) in [(WHOLE, WHOLE_IS), (SCATTERED, SCATTERED_IS)] {
         let mut session = cluster.connect();
-        let (pid, token) = (
-            number(&mut session, "SELECT pg_backend_pid()"),
-            session.cancel_token(),
-        );
+        let pid = backend_pid(&mut session);
         let is_waiting = format!("pid = {pid} AND wait_event = 'DataFileRead'");
         wait_for_process(observer, &format!("true OR {is_waiting}"));
         move_to_nodes(observer);
@@ -172,7 +170,7 @@ fn a_wait_for_storage_is_canceled(cluster: &Cluster, observer: &mut Client) {
         let error = std::thread::scope(|scope| {
             let running = scope.spawn(|| session.batch_execute(query).expect_err("canceled"));
             wait_for_process(observer, &is_waiting);
-            token.cancel_query(NoTls).expect("ask for the cancel");
+            cancel(pid);
             running.join().expect("the session")
         });
         (0..6).for_each(|node| cluster.resume_node(node));
