@@ -7,6 +7,7 @@
 use std::ffi::c_int;
 
 use super::xact;
+use crate::link::backpressure;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
 use crate::shared::{self, SharedState};
@@ -37,6 +38,7 @@ unsafe extern "C-unwind" fn epoll_wait(
     if xact::is_waiting()
         && let Some(shared) = shared::try_state()
     {
+        backpressure::note_commit(shared);
         shared.wake_for_commit();
     }
     // SAFETY: the caller's arguments.

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use types::Lsn;
 
 use super::lateness::Lateness;
-use super::log_limits;
-use crate::pg::session_signal;
+use super::{bulk_pace, log_limits};
+use crate::pg::{server, session_signal};
 use crate::shared::{self, SharedState};
 
 /// How much longer a commit may take while another session loads data than it takes alone.
@@ -15,6 +15,9 @@ const QUEUE_TIME: Duration = Duration::from_millis(3);
 /// The same for the first commit after [`QUIET_TIME`] without any. With a longer queue, a load and the nodes work at the same time.
 const QUIET_QUEUE_TIME: Duration = Duration::from_millis(40);
 const QUIET_TIME: Duration = Duration::from_secs(1);
+/// The same after a commit that had to wait for the WAL of others. A session that commits only now and then would otherwise find
+/// the longer queue each time.
+const QUIET_TIME_AFTER_DELAY: Duration = Duration::from_secs(60);
 /// The most bytes that the longer queue may have.
 const MOST_QUIET_BYTES: u64 = 4 << 20;
 /// How many bytes to allow at any speed. With less, the nodes would need a sync for each small message.
@@ -99,11 +102,40 @@ impl Latency {
     }
 }
 
+/// Decides whether commits are so rare that the queue may be long.
+#[derive(Debug)]
+struct Quiet {
+    commits: u32,
+    delayed_commits: u64,
+    from: Instant,
+}
+
+impl Quiet {
+    /// Takes the numbers of all commits so far, and of those that [`note_commit`] has counted.
+    fn is_quiet(&mut self, commits: u32, delayed_commits: u64, now: Instant) -> bool {
+        if std::mem::replace(&mut self.commits, commits) != commits {
+            self.from = self.from.max(now + QUIET_TIME);
+        }
+        if std::mem::replace(&mut self.delayed_commits, delayed_commits) != delayed_commits {
+            self.from = now + QUIET_TIME_AFTER_DELAY;
+        }
+        now >= self.from
+    }
+}
+
+/// Called by a session whose commit begins to wait. Counts the commit if much of the queue is other sessions' WAL.
+pub fn note_commit(state: &SharedState) {
+    let queued_bytes = server::written_lsn().bytes_since(state.vdl());
+    if queued_bytes > bulk_pace::transaction_bytes() + LEAST_BYTES / 2 {
+        shared::add(&state.counters.delayed_commits, 1);
+    }
+}
+
 /// Returns how many bytes may be in the queue. With less than what becomes durable within the latency, the nodes would
 /// wait for WAL.
-fn allowance(bytes_per_second: f64, latency: Duration, without_commits: Duration) -> u64 {
+fn allowance(bytes_per_second: f64, latency: Duration, is_quiet: bool) -> u64 {
     let bytes_for = |queue_time: Duration| (bytes_per_second * (latency + queue_time).as_secs_f64()) as u64;
-    let least = match without_commits >= QUIET_TIME {
+    let least = match is_quiet {
         true => bytes_for(QUIET_QUEUE_TIME).clamp(LEAST_BYTES, MOST_QUIET_BYTES),
         false => LEAST_BYTES,
     };
@@ -116,8 +148,7 @@ pub struct Backpressure {
     speed: Speed,
     latency: Latency,
     lateness: Lateness,
-    /// The number of commits so far, and when it last changed.
-    commits: (u32, Instant),
+    quiet: Quiet,
     next_signals: Instant,
 }
 
@@ -128,7 +159,11 @@ impl Backpressure {
             speed: Speed::new(vdl, now),
             latency: Latency::new(now),
             lateness: Lateness::default(),
-            commits: (state.commit_arrivals.count(), now),
+            quiet: Quiet {
+                commits: state.commit_arrivals.count(),
+                delayed_commits: state.counters.delayed_commits.load(Ordering::Relaxed),
+                from: now + QUIET_TIME,
+            },
             next_signals: now,
         }
     }
@@ -149,13 +184,13 @@ impl Backpressure {
     pub fn look(&mut self, state: &SharedState) {
         let now = Instant::now();
         if let Some(speed) = self.speed.measure(state.vdl(), now) {
-            let commits = state.commit_arrivals.count();
-            if commits != self.commits.0 {
-                self.commits = (commits, now);
-            }
+            let delayed_commits = state.counters.delayed_commits.load(Ordering::Relaxed);
+            let is_quiet = self
+                .quiet
+                .is_quiet(state.commit_arrivals.count(), delayed_commits, now);
             state.publish_wal_allowance(match self.latency.probe(now) {
                 true => LEAST_BYTES,
-                false => allowance(speed, self.latency.least(), now - self.commits.1),
+                false => allowance(speed, self.latency.least(), is_quiet),
             });
         }
         if now >= self.next_signals && log_limits::is_exceeded(state) {
@@ -203,20 +238,39 @@ mod tests {
         let mut allowed = LEAST_BYTES;
         for _ in 0..100 {
             let speed = (allowed as f64 / latency.as_secs_f64()).min(fastest);
-            allowed = allowance(speed, latency, Duration::ZERO);
+            allowed = allowance(speed, latency, false);
         }
-        assert_eq!(allowed, allowance(fastest, latency, Duration::ZERO));
+        assert_eq!(allowed, allowance(fastest, latency, false));
         assert!(allowed as f64 / fastest < (latency + QUEUE_TIME).as_secs_f64() + 0.001);
     }
 
     #[test]
     fn the_queue_is_long_only_while_nobody_commits() {
         let latency = Duration::from_millis(1);
-        let kilobytes = |speed, without_commits| allowance(speed, latency, without_commits) / 1000;
-        assert_eq!(kilobytes(50.01e6, QUIET_TIME / 2), 200);
-        assert_eq!(kilobytes(50.01e6, QUIET_TIME), 2050);
-        assert_eq!(kilobytes(500e6, QUIET_TIME), MOST_QUIET_BYTES / 1000);
-        assert_eq!(kilobytes(0.0, QUIET_TIME), LEAST_BYTES / 1000);
+        let kilobytes = |speed, is_quiet| allowance(speed, latency, is_quiet) / 1000;
+        assert_eq!(kilobytes(50.01e6, false), 200);
+        assert_eq!(kilobytes(50.01e6, true), 2050);
+        assert_eq!(kilobytes(500e6, true), MOST_QUIET_BYTES / 1000);
+        assert_eq!(kilobytes(0.0, true), LEAST_BYTES / 1000);
+    }
+
+    #[test]
+    fn a_session_that_commits_every_few_seconds_meets_the_long_queue_once() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut quiet = Quiet {
+            commits: 0,
+            delayed_commits: 0,
+            from: start,
+        };
+        // The load's own commits.
+        assert!(!quiet.is_quiet(1, 0, at(0)));
+        assert!(quiet.is_quiet(1, 0, at(1)));
+        // Another session's.
+        assert!(!quiet.is_quiet(2, 1, at(5)));
+        assert!(!quiet.is_quiet(3, 1, at(10)));
+        assert!(!quiet.is_quiet(3, 1, at(15)));
+        assert!(quiet.is_quiet(3, 1, at(5) + QUIET_TIME_AFTER_DELAY));
     }
 
     #[test]

@@ -27,10 +27,14 @@ thread_local! {
     static EARLIER_LATENESS: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
+/// Returns how much WAL the current transaction has written.
+pub fn transaction_bytes() -> u64 {
+    wal::bytes_of_this_process().saturating_sub(EARLIER_BYTES.get())
+}
+
 /// Autovacuum has a pace of its own, and must keep up with the commits.
 fn is_bulk_load() -> bool {
-    wal::bytes_of_this_process().saturating_sub(EARLIER_BYTES.get()) >= BULK_BYTES
-        && !server::is_autovacuum_worker()
+    transaction_bytes() >= BULK_BYTES && !server::is_autovacuum_worker()
 }
 
 fn lateness(shared: &SharedState) -> Duration {

@@ -2,7 +2,7 @@
 
 mod archive_watch;
 mod backends_rounds;
-mod backpressure;
+pub mod backpressure;
 pub mod bulk_pace;
 mod commit_delay;
 mod epoch_check;

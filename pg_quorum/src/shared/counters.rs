@@ -109,6 +109,8 @@ pub struct Counters {
     pub commit_lateness_us: AtomicU64,
     /// How often bulk loads have looked at that.
     pub bulk_pieces: AtomicU64,
+    /// How often a commit has waited behind much WAL of other sessions.
+    pub delayed_commits: AtomicU64,
     /// Writes that waited because the segments' index was too far behind.
     pub index_waits: AtomicU64,
     /// Pages of free space maps that were logged, and how often a round has logged all that had been written.
