@@ -75,7 +75,7 @@ pub struct BenchOptions {
     #[arg(long)]
     json: Option<PathBuf>,
     /// Run pgbench for this many seconds at a time.
-    #[arg(long, default_value_t = 5, default_value_if("quick", "true", "2"))]
+    #[arg(long, default_value_t = 4, default_value_if("quick", "true", "2"))]
     seconds: u32,
     /// Repeat each kind of run this many times, alternating, and report the median.
     #[arg(long, default_value_t = 3)]
@@ -115,7 +115,7 @@ pub struct BenchOptions {
     #[arg(long, default_value_t = 100)]
     volumes: u32,
     /// Load this much in the benchmarks copy and restart-after-copy, in MB.
-    #[arg(long, default_value_t = 1000)]
+    #[arg(long, default_value_t = 600)]
     copy_mb: u32,
     /// Run the benchmark steady for this many minutes.
     #[arg(long, default_value_t = 3)]
