@@ -14,6 +14,7 @@ pub mod access;
 pub mod derived;
 pub mod disk;
 pub mod log;
+mod memory;
 pub mod metrics;
 pub mod node;
 pub mod segment;

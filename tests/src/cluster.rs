@@ -457,6 +457,16 @@ impl Cluster {
         }
     }
 
+    /// Returns a size from `/proc/PID/status` of a running node, such as `VmRSS`, in kB.
+    pub fn node_memory(&self, index: usize, field: &str) -> u64 {
+        let process = self.processes[index].as_ref().expect("a running node");
+        let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).expect("its status");
+        let mut size = status
+            .split_whitespace()
+            .skip_while(|word| word.trim_end_matches(':') != field);
+        size.nth(1).and_then(|word| word.parse().ok()).expect("a size")
+    }
+
     pub fn resume_node(&self, index: usize) {
         self.signal_node(index, Signal::CONT);
     }

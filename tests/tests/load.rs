@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use pg_quorum_tests::cluster::{Cluster, parse_lsn};
-use pg_quorum_tests::sql;
+use pg_quorum_tests::{sql, wait_for};
 use postgres::Client;
 use postgres::error::SqlState;
 
@@ -107,4 +107,30 @@ fn a_load_leaves_little_for_other_commits_to_wait_for() {
     println!("{commits} commits beside the load, behind {longest_queue} bytes at most");
     assert!(longest_queue < MOST_BYTES, "{longest_queue} bytes");
     assert_eq!(sql::value(&mut client, "SELECT count(*) FROM loaded"), "1500000");
+}
+
+#[test]
+fn nodes_give_back_the_memory_that_a_load_has_taken() {
+    let cluster = Cluster::start("load-memory");
+    let resident = || {
+        (0..6)
+            .map(|node| cluster.node_memory(node, "RssAnon"))
+            .sum::<u64>()
+    };
+    let before = resident();
+    sql::execute(
+        &mut cluster.connect(),
+        "CREATE TABLE t WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 450000) AS a",
+    );
+    let mut most = before;
+    wait_for(
+        "half of the memory is given back",
+        Duration::from_secs(120),
+        || {
+            let now = resident();
+            most = most.max(now);
+            now < before.midpoint(most)
+        },
+    );
+    println!("{before} kB before, {most} at most, {} now", resident());
 }

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use types::{BLOCK_SIZE, Lsn, PageKey};
+use uuid::Uuid;
 
 use super::cleanup::{self, Leftovers};
 use crate::derived::engine::{BackgroundWork, Counters, Engine};
@@ -35,8 +36,9 @@ use crate::derived::store::{Space, StoreBatch, VersionKey};
 
 /// A page with at least this many records in a round counts as hot: it changes all the time.
 const HOT_PAGE_RECORDS: usize = 512;
-/// How often to check whether a round is due.
+/// How often to check whether a round is due: while there is log that has not become pages, and while there is none.
 const POLL: Duration = Duration::from_millis(100);
+const IDLE_POLL: Duration = Duration::from_secs(1);
 /// How long to wait before retrying a failed round.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How often to check whether deleted images take too much space.
@@ -50,6 +52,7 @@ const BUSY_WITHIN: Duration = Duration::from_millis(100);
 pub fn run(engine: &Arc<Engine>) {
     let activity = Activity::default();
     let mut leftovers = Leftovers::default();
+    let mut size = RoundSize::random();
     let mut reclaim_at = Instant::now() + RECLAIM_INTERVAL;
     while !engine.is_stopping() {
         if Instant::now() >= reclaim_at {
@@ -57,10 +60,11 @@ pub fn run(engine: &Arc<Engine>) {
             reclaim_at = Instant::now() + pause;
         }
         let quiet_for = activity.quiet_for(engine);
-        match due_target(engine, quiet_for) {
+        let is_out_of_turn = quiet_for >= engine.settings.idle_before_round || is_wanted(engine);
+        match due_target(engine, quiet_for, size) {
             None => match leftovers.delete_some(engine) {
                 Ok(true) => {}
-                Ok(false) => engine.pause(POLL),
+                Ok(false) => wait_for_work(engine),
                 Err(error) => {
                     engine.set_failure(BackgroundWork::Coalescing, &error);
                     engine.pause(RETRY_PAUSE);
@@ -70,6 +74,11 @@ pub fn run(engine: &Arc<Engine>) {
                 Ok(()) => {
                     engine.clear_failure(BackgroundWork::Coalescing);
                     engine.round_end.notify();
+                    crate::memory::release_free();
+                    size = match is_out_of_turn {
+                        true => RoundSize::random(),
+                        false => RoundSize::FULL,
+                    };
                 }
                 Err(DerivedError::Stopping) => return,
                 Err(error) => {
@@ -79,6 +88,47 @@ pub fn run(engine: &Arc<Engine>) {
                 }
             },
         }
+    }
+}
+
+/// The share of the settings' limits at which a round is due.
+///
+/// All members get the same log. With equal limits they would build pages at the same moments, so that no quorum is free of
+/// that work, and nodes in one process would need their most memory together. A rest or a request brings them in step. The
+/// next round therefore has a random size, which shifts all later ones.
+#[derive(Clone, Copy)]
+struct RoundSize(f64);
+
+impl RoundSize {
+    const FULL: RoundSize = RoundSize(1.0);
+    const SMALLEST: f64 = 0.25;
+
+    fn random() -> RoundSize {
+        let chance = f64::from(Uuid::new_v4().as_fields().0) / f64::from(u32::MAX);
+        RoundSize(Self::SMALLEST + (1.0 - Self::SMALLEST) * chance)
+    }
+
+    fn of(self, limit: u64) -> u64 {
+        (limit as f64 * self.0) as u64
+    }
+}
+
+/// Whether somebody has asked for a round.
+fn is_wanted(engine: &Engine) -> bool {
+    let applied = engine.state.read().applied;
+    engine.store_demand.through() > applied
+}
+
+/// Sleeps until a round may be due.
+fn wait_for_work(engine: &Engine) {
+    let applied = engine.state.read().applied;
+    let has_log = engine.view.borrow().scl > applied;
+    if has_log || is_wanted(engine) {
+        engine.pause(POLL);
+    } else {
+        let longest = engine.settings.idle_before_round.clamp(POLL, IDLE_POLL);
+        let is_awake = |wanted| wanted > applied || engine.is_stopping();
+        engine.store_demand.sleep(longest, is_awake);
     }
 }
 
@@ -134,7 +184,7 @@ impl Activity {
 }
 
 /// Returns the target of the round that is due now, or `None` if a round is not worthwhile yet.
-fn due_target(engine: &Engine, quiet_for: Duration) -> Option<Mark> {
+fn due_target(engine: &Engine, quiet_for: Duration, size: RoundSize) -> Option<Mark> {
     let wanted_through = engine.store_demand.through();
     let mut state = engine.state.write();
     let mut limit = engine.persistable();
@@ -150,8 +200,8 @@ fn due_target(engine: &Engine, quiet_for: Duration) -> Option<Mark> {
         return None;
     }
     let is_due = wanted_through > state.applied
-        || state.bytes() > engine.settings.round_index_bytes()
-        || target.lsn.bytes_since(state.applied) >= engine.settings.round_wal_bytes
+        || state.bytes() as u64 > size.of(engine.settings.round_index_bytes() as u64)
+        || target.lsn.bytes_since(state.applied) >= size.of(engine.settings.round_wal_bytes)
         || quiet_for >= engine.settings.idle_before_round;
     if !is_due {
         return None;

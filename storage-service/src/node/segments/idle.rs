@@ -151,7 +151,10 @@ impl Segments {
         let close = move || {
             open.stop();
             tracing::info!(node = %self.config.name, %segment, "closed an idle segment");
-            (open.segment.release(), Condition::on_disk(&self.dir, segment))
+            let kept = open.segment.release();
+            drop(open);
+            crate::memory::release_free();
+            (kept, Condition::on_disk(&self.dir, segment))
         };
         let (kept, condition) = spawn_blocking(close).await?;
         *reports = kept;
