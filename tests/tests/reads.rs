@@ -93,6 +93,7 @@ fn scans_ask_ahead_and_read_what_is_there() {
 fn a_wait_for_pages_that_never_come_is_cancelled_at_once() {
     let cluster = cluster("reads-cancel");
     let mut client = cluster.connect();
+    let pid = sql::backend_pid(&mut client);
     evict(&mut client);
     // Makes the catalogs and the plan local again.
     sql::value(&mut client, "SELECT count(*) FROM t WHERE a < 0 AND b < 0");
@@ -100,7 +101,6 @@ fn a_wait_for_pages_that_never_come_is_cancelled_at_once() {
     for node in 0..cluster.nodes.len() {
         cluster.pause_node(node);
     }
-    let pid = sql::backend_pid(&mut client);
     let (error, took) = std::thread::scope(|scope| {
         let query = scope.spawn(|| client.simple_query(WHOLE).expect_err("cancelled"));
         std::thread::sleep(Duration::from_millis(500));
