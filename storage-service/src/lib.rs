@@ -19,3 +19,4 @@ pub mod metrics;
 pub mod node;
 pub mod segment;
 pub mod services;
+mod tick;

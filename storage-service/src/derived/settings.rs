@@ -1,4 +1,4 @@
-//! Limits of the derived state. Six nodes may share a process, so the defaults are small.
+//! Limits of the derived state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use types::Lsn;
 
 use crate::derived::state::redo_threads::RedoThreads;
-use crate::derived::store::StoreSettings;
+use crate::derived::store::{FjallSettings, StoreSettings};
 
 /// Settings of the derived state.
 #[derive(Clone, Debug)]
@@ -47,6 +47,21 @@ pub struct DerivedSettings {
 }
 
 impl DerivedSettings {
+    /// Returns the settings for each of six nodes that share a process. They have half the usual memory, and so build pages
+    /// twice as often.
+    pub fn embedded() -> DerivedSettings {
+        let (usual, store) = (DerivedSettings::default(), FjallSettings::default());
+        DerivedSettings {
+            index_bytes: usual.index_bytes / 2,
+            store: StoreSettings::Fjall(FjallSettings {
+                cache_bytes: store.cache_bytes / 2,
+                pages_memtable_bytes: store.pages_memtable_bytes / 2,
+                ..store
+            }),
+            ..usual
+        }
+    }
+
     /// Returns the memory usage above which log is turned into pages. The rest is for records that arrive in the
     /// meantime.
     pub fn round_index_bytes(&self) -> usize {

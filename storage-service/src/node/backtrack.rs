@@ -16,6 +16,7 @@ use types::Lsn;
 
 use crate::derived::{Derived, DerivedError, OpenSnapshot, Snapshot, remove_directory};
 use crate::log::{DiskPressure, HotLog, LogHold};
+use crate::tick;
 
 /// How many snapshots to make in the length of a window. Each may come to cost as much as the page store.
 const SNAPSHOTS_PER_WINDOW: u32 = 3;
@@ -120,7 +121,7 @@ impl Backtrack {
             if let Err(error) = round.await.unwrap_or_else(|panic| Err(panic.into())) {
                 tracing::warn!(%error, "could not make a snapshot in {}", self.dir.display());
             }
-            tokio::time::sleep(INTERVAL).await;
+            tick::next(INTERVAL).await;
         }
     }
 

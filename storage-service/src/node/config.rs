@@ -81,7 +81,7 @@ impl NodeConfig {
     /// Returns the six nodes of the embedded mode, two in each of three zones, on adjacent ports. They share the
     /// threads for redo.
     pub fn embedded(nodes_dir: &Path, host: &str, port_base: u16) -> Vec<NodeConfig> {
-        let derived = DerivedSettings::default();
+        let derived = DerivedSettings::embedded();
         let mut nodes = Vec::new();
         for zone in 1..=3 {
             for member in 1..=2 {

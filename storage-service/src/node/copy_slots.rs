@@ -19,6 +19,7 @@ use types::{Membership, SegmentId, SegmentMember};
 use super::mend;
 use crate::segment::Segment;
 use crate::segment::catch_up::{MAX_MESSAGE_BYTES, peer_channel};
+use crate::tick;
 
 /// How often to ask a peer. Four of the five have what this segment has missed, so they are asked in turn.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -33,7 +34,7 @@ pub async fn run(segment: Arc<Segment>) {
     let mut channels = Channels::new();
     let mut was_answered = false;
     for round in 0.. {
-        tokio::time::sleep(INTERVAL).await;
+        tick::next(INTERVAL).await;
         let Some(membership) = segment.membership() else {
             continue;
         };

@@ -19,6 +19,7 @@ use super::mend;
 use crate::derived::{Derived, DerivedError, IncomingSnapshot, SnapshotListing};
 use crate::segment::Segment;
 use crate::segment::catch_up::{MAX_MESSAGE_BYTES, peer_channel};
+use crate::tick;
 
 /// How often to check whether a copy is needed.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -69,7 +70,7 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
             tracing::error!("checking the page store has failed: {error}");
         }
         let Some(why) = derived.damage() else {
-            tokio::time::sleep(INTERVAL).await;
+            tick::next(INTERVAL).await;
             continue;
         };
         tracing::warn!(node = %segment.settings().node, why, "copying the pages of a peer");

@@ -16,6 +16,7 @@ use wal::Page;
 use crate::derived::{Derived, UnbuildablePage};
 use crate::segment::Segment;
 use crate::segment::catch_up::peer_channel;
+use crate::tick;
 
 /// How often to check whether there are pages to mend.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -26,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Runs until the task is aborted.
 pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tick::next(INTERVAL).await;
         let pages = derived.unbuildable_pages(PAGES_PER_ROUND);
         if pages.is_empty() {
             continue;

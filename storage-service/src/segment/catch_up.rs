@@ -18,6 +18,7 @@ use types::{Epoch, Lsn, Membership, NodeName, SegmentId, SegmentMember};
 
 use super::Segment;
 use crate::log::RecordRun;
+use crate::tick;
 
 /// The largest chunk of log that a peer sends at once, unless a single record is larger.
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -67,8 +68,14 @@ impl Segment {
         let mut scl_before = Lsn::INVALID;
         let (mut agreed, mut skipped) = (None, 0);
         loop {
-            let pause = tokio::time::timeout(self.settings.gossip_interval, self.catch_up_now.notified());
-            let is_urgent = pause.await.is_ok();
+            // A growing log needs a whole interval to show that it does not stand still.
+            let pause = match agreed {
+                Some(_) => tick::until_next(self.settings.gossip_interval),
+                None => self.settings.gossip_interval,
+            };
+            let is_urgent = tokio::time::timeout(pause, self.catch_up_now.notified())
+                .await
+                .is_ok();
             let Some(membership) = self.membership() else {
                 continue;
             };

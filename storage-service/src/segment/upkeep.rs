@@ -8,6 +8,7 @@ use types::Lsn;
 
 use super::Segment;
 use crate::log::Needs;
+use crate::tick;
 
 /// How often to do a round of upkeep.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ impl Segment {
     pub async fn keep_up(self: Arc<Segment>) {
         let mut round: u32 = 0;
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tick::next(INTERVAL).await;
             round = round.wrapping_add(1);
             let segment = Arc::clone(&self);
             let work = move || {

@@ -60,7 +60,8 @@ pub fn run(engine: &Arc<Engine>) {
             reclaim_at = Instant::now() + pause;
         }
         let quiet_for = activity.quiet_for(engine);
-        let is_out_of_turn = quiet_for >= engine.settings.idle_before_round || is_wanted(engine);
+        let applied = engine.state.read().applied;
+        let is_out_of_turn = quiet_for >= engine.settings.idle_before_round || is_wanted(engine, applied);
         match due_target(engine, quiet_for, size) {
             None => match leftovers.delete_some(engine) {
                 Ok(true) => {}
@@ -113,9 +114,8 @@ impl RoundSize {
     }
 }
 
-/// Whether somebody has asked for a round.
-fn is_wanted(engine: &Engine) -> bool {
-    let applied = engine.state.read().applied;
+/// Whether somebody has asked for a round beyond `applied`.
+fn is_wanted(engine: &Engine, applied: Lsn) -> bool {
     engine.store_demand.through() > applied
 }
 
@@ -123,7 +123,7 @@ fn is_wanted(engine: &Engine) -> bool {
 fn wait_for_work(engine: &Engine) {
     let applied = engine.state.read().applied;
     let has_log = engine.view.borrow().scl > applied;
-    if has_log || is_wanted(engine) {
+    if has_log || is_wanted(engine, applied) {
         engine.pause(POLL);
     } else {
         let longest = engine.settings.idle_before_round.clamp(POLL, IDLE_POLL);
@@ -176,19 +176,18 @@ impl Activity {
             (state.bytes(), state.applied)
         };
         let is_short = bytes > engine.settings.ample_index_bytes();
-        let is_wanted = engine.store_demand.through() > applied;
         // Large records need little memory in the index, so memory alone does not limit the log on the disk.
         let is_overdue = engine.persistable().bytes_since(applied) >= engine.settings.overdue_wal_bytes();
-        !is_short && !is_wanted && !is_overdue
+        !is_short && !is_wanted(engine, applied) && !is_overdue
     }
 }
 
 /// Returns the target of the round that is due now, or `None` if a round is not worthwhile yet.
 fn due_target(engine: &Engine, quiet_for: Duration, size: RoundSize) -> Option<Mark> {
-    let wanted_through = engine.store_demand.through();
     let mut state = engine.state.write();
+    let is_wanted = is_wanted(engine, state.applied);
     let mut limit = engine.persistable();
-    let must_go_on = wanted_through > state.applied
+    let must_go_on = is_wanted
         || state.bytes() > engine.settings.replica_index_bytes()
         || limit.bytes_since(state.applied) >= engine.settings.overdue_wal_bytes();
     let applied = state.applied;
@@ -199,7 +198,7 @@ fn due_target(engine: &Engine, quiet_for: Duration, size: RoundSize) -> Option<M
     if target.lsn <= state.applied {
         return None;
     }
-    let is_due = wanted_through > state.applied
+    let is_due = is_wanted
         || state.bytes() as u64 > size.of(engine.settings.round_index_bytes() as u64)
         || target.lsn.bytes_since(state.applied) >= size.of(engine.settings.round_wal_bytes)
         || quiet_for >= engine.settings.idle_before_round;

@@ -23,7 +23,7 @@ use super::fjall_garbage::Collector;
 use super::fjall_snapshot::link_store;
 use super::{PageStore, Space, StoreBatch, StoreError, StoreView, Version, VersionKey};
 
-/// Limits of one store. Six stores may share a process.
+/// Limits of one store.
 #[derive(Clone, Debug)]
 pub struct FjallSettings {
     /// Bytes of blocks and values to keep in memory.

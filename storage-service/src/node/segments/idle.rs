@@ -9,6 +9,7 @@ use super::{Condition, Entry, Removal, Segments};
 use crate::node::NoAnswer;
 use crate::node::archiver::Archiver;
 use crate::node::backtrack::Backtrack;
+use crate::tick;
 
 /// How often to check the segments.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ impl Segments {
             .await
             .unwrap_or_default();
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tick::next(INTERVAL).await;
             self.open_for_scrub(&mut scrubbed).await;
             self.open_for_archive(&mut unarchived, &mut archiving).await;
             for entry in self.entries() {
