@@ -3,7 +3,7 @@
 //! ```text
 //!  first lane    suites that keep a processor busy ──────────────────────▶ later suites
 //!  second lane   suites that mostly wait ──▶ until another lane is done ─▶ later suites
-//!  background    builds for the later suites, clippy, redo
+//!  background    builds for the later suites, clippy, redo, sim
 //! ```
 
 use std::sync::{Mutex, mpsc};

@@ -17,7 +17,7 @@ use crate::setup;
 #[derive(Args)]
 pub struct TestOptions {
     /// Run only these suites [default: all but `extensions`]: fmt, clippy, deny, unit, or a system suite, a file in
-    /// tests/tests. `model` and `sim` are parts of `unit`, and print their figures when they are named.
+    /// tests/tests. `model` and `sim_protocol` are parts of `unit`, and print their figures when they are named.
     suites: Vec<String>,
     /// Run the system suites at full length: every round, every subset.
     #[arg(long)]
@@ -47,9 +47,10 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let mut chosen = choose(all, &options.suites)?;
-    if options.seeds != Seeds::default() && !chosen.iter().any(|suite| matches!(suite, Suite::Simulation(_)))
+    if options.seeds != Seeds::default()
+        && (options.suites.is_empty() || !chosen.iter().any(Suite::takes_seeds))
     {
-        bail!("cannot use --seeds or --seed without the suite sim");
+        bail!("cannot use --seeds or --seed without the suite sim or sim_protocol");
     }
     if options.suites.is_empty() && options.postgres.is_none() {
         let others = PgMajor::ALL.into_iter().filter(|other| *other != major);

@@ -15,15 +15,28 @@ use super::tally::{Tally, TestOutput};
 use crate::setup::cargo;
 use crate::{package, report, setup};
 
-/// The seeds of the simulation.
+/// The seeds of the simulations.
 #[derive(Args, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Seeds {
-    /// Run the suite `sim` with this many seeds [default: 1000, or 100000 with --full].
+    /// Run the suites `sim` and `sim_protocol` with this many seeds [default: 1000; with --full, 10000 and 100000].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     seeds: Option<u32>,
-    /// Replay this seed in the suite `sim`.
+    /// Replay this seed in these suites.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u32>,
+}
+
+impl Seeds {
+    /// Passes the seeds to a test program.
+    fn pass_to(self, test: &mut Command) {
+        if let Some(seeds) = self.seeds {
+            test.env("PG_QUORUM_TEST_SEEDS", seeds.to_string());
+        }
+        if let Some(seed) = self.seed {
+            test.env("PG_QUORUM_TEST_SEED", seed.to_string())
+                .arg("with_any_seed");
+        }
+    }
 }
 
 /// One named part of the tests.
@@ -45,12 +58,14 @@ pub enum Suite {
     /// The model of the protocol, with its figures. It is also part of `Unit`.
     Model,
     /// The simulation of the protocol, with its figures. It is also part of `Unit`.
-    Simulation(Seeds),
-    /// A file or directory in tests/tests: real servers and nodes, one test at a time.
+    ProtocolSimulation(Seeds),
+    /// A file or directory in tests/tests: whole nodes, mostly with real servers, one test at a time.
     System {
         name: String,
         major: PgMajor,
         is_share: bool,
+        /// `None` unless it is the simulation of nodes.
+        seeds: Option<Seeds>,
     },
 }
 
@@ -68,8 +83,10 @@ pub enum Lane {
 /// The system suites' programs. They run without cargo, which would wait for builds in the background.
 pub struct Executables(BTreeMap<String, PathBuf>);
 
-/// System suites of stock servers only: they need neither the nodes nor the extension.
-const STOCK_ONLY: [&str; 1] = ["redo"];
+/// The system suite whose machines are simulated.
+const SIMULATION: &str = "sim";
+/// System suites that need neither `quorumd` nor the extension.
+const SELF_CONTAINED: [&str; 2] = ["redo", SIMULATION];
 /// System suites that run only when they are named, because they install packages that nothing else needs.
 const ON_REQUEST: [&str; 1] = ["extensions"];
 /// System suites that spend most of their time waiting for leases and timeouts.
@@ -118,7 +135,7 @@ pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
         },
         Suite::Unit,
         Suite::Model,
-        Suite::Simulation(seeds),
+        Suite::ProtocolSimulation(seeds),
     ];
     let directory = workspace_root().join("tests/tests");
     let entries = fs::read_dir(&directory).with_context(|| format!("read {}", directory.display()))?;
@@ -132,6 +149,7 @@ pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
     let mut names: Vec<String> = entries.filter_map(|entry| stem(entry.ok()?.path())).collect();
     names.sort();
     suites.extend(names.into_iter().map(|name| Suite::System {
+        seeds: (name == SIMULATION).then_some(seeds),
         name,
         major,
         is_share: false,
@@ -145,19 +163,29 @@ impl Suite {
             Suite::Check { name, .. } | Suite::Optional { name, .. } => name,
             Suite::Unit => "unit",
             Suite::Model => "model",
-            Suite::Simulation(_) => "sim",
+            Suite::ProtocolSimulation(_) => "sim_protocol",
             Suite::System { name, .. } => name,
         }
     }
 
+    pub fn takes_seeds(&self) -> bool {
+        matches!(
+            self,
+            Suite::ProtocolSimulation(_) | Suite::System { seeds: Some(_), .. }
+        )
+    }
+
     /// Whether the suite runs when none is named.
     pub fn is_usual(&self) -> bool {
-        !matches!(self, Suite::Model | Suite::Simulation(_)) && !ON_REQUEST.contains(&self.name())
+        !matches!(self, Suite::Model | Suite::ProtocolSimulation(_)) && !ON_REQUEST.contains(&self.name())
     }
 
     /// Returns the suite for a further major version, if it runs there.
     pub fn repeated_on(&self, major: PgMajor, full: bool) -> Option<Suite> {
-        let Suite::System { name, .. } = self else {
+        let Suite::System {
+            name, seeds: None, ..
+        } = self
+        else {
             return None;
         };
         let runs = if full {
@@ -169,6 +197,7 @@ impl Suite {
             name: name.clone(),
             major,
             is_share: !full,
+            seeds: None,
         })
     }
 
@@ -177,7 +206,7 @@ impl Suite {
         let name = &self.name();
         match self {
             Suite::Unit => Lane::Later,
-            Suite::System { major, .. } if !STOCK_ONLY.contains(name) => {
+            Suite::System { major, .. } if !SELF_CONTAINED.contains(name) => {
                 if *major != first || OF_ALL_VERSIONS.contains(name) {
                     Lane::Later
                 } else if MOSTLY_WAITING.contains(name) {
@@ -200,7 +229,7 @@ impl Suite {
             Suite::Unit => return deployment::run(unit_tests().arg("--no-run")),
             _ => return Ok(()),
         };
-        if !STOCK_ONLY.contains(&name) {
+        if !SELF_CONTAINED.contains(&name) {
             setup::prepare_postgres(major)?;
         }
         if NEED_POSTGRES_SOURCE.contains(&name) {
@@ -249,25 +278,18 @@ impl Suite {
             }
             Suite::Unit => count_tests("unit", &mut unit_tests(), print),
             Suite::Model => count_tests(self.name(), &mut protocol_test("model", full), print),
-            Suite::Simulation(Seeds { seeds, seed }) => {
+            Suite::ProtocolSimulation(seeds) => {
                 let mut command = protocol_test("simulation", full);
-                if let Some(seeds) = seeds {
-                    // The simulation of succession takes several times as long for each seed.
-                    command
-                        .env("PG_QUORUM_TEST_SEEDS", seeds.to_string())
-                        .arg("--skip=succession::");
-                }
-                if let Some(seed) = seed {
-                    command
-                        .env("PG_QUORUM_TEST_SEED", seed.to_string())
-                        .arg("with_any_seed");
-                }
+                seeds.pass_to(&mut command);
+                // The simulation of succession takes several times as long for each seed.
+                command.args(seeds.seeds.map(|_| "--skip=succession::"));
                 count_tests(self.name(), &mut command, print)
             }
             Suite::System {
                 name,
                 major,
                 is_share,
+                seeds,
             } => {
                 let mut command =
                     Command::new(executables.0.get(name).context("cargo has built no such test")?);
@@ -278,6 +300,9 @@ impl Suite {
                 command.env(Binaries::MAJOR_VARIABLE, major.to_string());
                 if full {
                     command.env("PG_QUORUM_TEST_FULL", "1");
+                }
+                if let Some(seeds) = seeds {
+                    seeds.pass_to(&mut command);
                 }
                 if *is_share {
                     command.env("PG_QUORUM_TEST_SHARE", "1");

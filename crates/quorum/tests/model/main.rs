@@ -5,8 +5,6 @@ mod bounds;
 mod mutations;
 mod properties;
 mod protocol;
-#[path = "../simulation/random.rs"]
-mod random;
 mod search;
 mod segment;
 mod state;

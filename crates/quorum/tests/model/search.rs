@@ -1,9 +1,9 @@
 //! Two ways to search a model: every state, or random runs where there are too many states.
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
+use testkit::Random;
 
 use crate::protocol::{Protocol, Step};
-use crate::random::Random;
 use crate::segment::SegmentStep;
 use crate::state::State;
 use crate::writer::WriterStep;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorum::segment::SegmentState;
 use quorum::writer::Tenure;
 use quorum::writer::heal::Decision;
+use testkit::seeds::violation;
 use types::{ComputeId, Epoch, Lsn, Membership, SegmentMember};
 
 use crate::log::{Record, between, end_of, up_to};
@@ -14,16 +15,6 @@ use crate::world::World;
 use crate::writer::Phase;
 
 const WRITE_QUORUM: usize = 4;
-
-pub struct Violation {
-    pub checker: &'static str,
-    pub message: String,
-}
-
-/// Ends the run. Unlike a panic this prints nothing, because mutations are expected to end so.
-pub fn violation(checker: &'static str, message: String) -> ! {
-    std::panic::resume_unwind(Box::new(Violation { checker, message }))
-}
 
 /// The checkers' memory of a run.
 pub struct Ledger {

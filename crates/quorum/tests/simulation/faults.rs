@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use quorum::Monotonic;
 use quorum::catch_up::PeerReport;
+use testkit::Random;
 use types::{Lsn, SegmentMember};
 
 use crate::network::Partition;
-use crate::random::Random;
 use crate::segment::Fate;
 use crate::volume::{NODES, ZONES, heartbeat, index_of, indexes, segment_id};
 use crate::world::{Event, Millis, World};
@@ -185,7 +185,7 @@ impl World {
             }
             Fault::PowerFailure => (0..NODES).for_each(|node| self.restart(node)),
             Fault::Partition => {
-                let sides = self.random.next() & (self.random.next() | self.random.next());
+                let sides = self.random.bits() & (self.random.bits() | self.random.bits());
                 self.partition = Partition {
                     sides,
                     is_one_way: self.random.chance(30),

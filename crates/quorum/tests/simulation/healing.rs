@@ -89,7 +89,7 @@ impl World {
                     node: place.node,
                     az: place.az,
                     address: node.to_string(),
-                    free_bytes: self.random.next(),
+                    free_bytes: self.random.bits(),
                 });
             }
         }

@@ -10,11 +10,8 @@ mod healing;
 mod log;
 mod mutations;
 mod network;
-mod oracle;
 mod peers;
-mod random;
 mod requests;
-mod seeds;
 mod segment;
 mod succession;
 mod takeover;
@@ -22,10 +19,12 @@ mod volume;
 mod world;
 mod writer;
 
-use seeds::{for_each_seed, seeds};
-use world::{Counts, World};
+use testkit::seeds::{for_each_seed, report_counts, seeds};
+use world::World;
 
-/// A simulation in which these are rare proves little.
+/// The name of these tests for `cargo xtask test`.
+const SUITE: &str = "sim_protocol";
+/// Events that must not be rare.
 const EXPECTED: [&str; 13] = [
     "changes finished",
     "changes of two members",
@@ -44,18 +43,8 @@ const EXPECTED: [&str; 13] = [
 
 #[test]
 fn with_any_seed_nothing_acknowledged_is_lost_and_the_volume_heals() {
-    let runs = for_each_seed(seeds(1000, 100_000), |seed| World::new(seed, None).run());
-    let mut total = Counts::new();
-    for (what, count) in runs.iter().flatten() {
-        *total.entry(what).or_default() += count;
-    }
-    println!("{} seeds, no violation: {total:#?}", runs.len());
-    for what in EXPECTED {
-        assert!(
-            total.get(what).copied().unwrap_or(0) >= runs.len() as u64 / 100,
-            "too few {what}"
-        );
-    }
+    let runs = for_each_seed(SUITE, seeds(1000, 100_000), |seed| World::new(seed, None).run());
+    report_counts(&runs, &EXPECTED);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Shows that the checkers can fail: the driver breaks one rule at a time. The product's code stays as it is.
 
-use crate::seeds::try_seed;
+use testkit::seeds::try_seed;
+
 use crate::world::World;
 
 const MAX_SEEDS: u64 = 1000;

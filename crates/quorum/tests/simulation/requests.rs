@@ -2,9 +2,9 @@
 
 use quorum::segment::{AppendHeader, Command};
 use quorum::{Refusal, Refused};
+use testkit::seeds::violation;
 use types::{Epoch, Lsn};
 
-use crate::checkers::violation;
 use crate::log::{Appended, Frame, Record};
 use crate::mutations::Rule;
 use crate::network::{Reply, Request};

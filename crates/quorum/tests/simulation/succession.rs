@@ -10,13 +10,12 @@ use std::time::Duration;
 use quorum::segment::{CreateRequest, PromiseRequest, SegmentMachine, SegmentMeta};
 use quorum::succession::{Announcement, Candidate, Decision, Outlook, Outlooks, ServerReport, ServerState};
 use quorum::{Monotonic, QuorumSet, RequestContext};
+use testkit::Random;
+use testkit::seeds::{for_each_seed, seeds};
 use types::{
     AzName, ComputeId, Epoch, Lsn, Membership, NodeName, Owner, SegmentId, SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
-
-use crate::random::Random;
-use crate::seeds::{for_each_seed, seeds};
 
 const NODES: usize = 6;
 /// Times are milliseconds.
@@ -344,7 +343,7 @@ impl World {
 
 #[test]
 fn with_any_seed_succession_has_one_taker_and_ends_with_one_writer() {
-    let takeovers = for_each_seed(seeds(300, 20_000), |seed| {
+    let takeovers = for_each_seed(crate::SUITE, seeds(300, 20_000), |seed| {
         let mut world = World::new(seed, &[(1, 5), (1, 5), (2, 5), (1, 9)]);
         for _ in 0..20 {
             world.cause_fault();

@@ -5,10 +5,10 @@ use quorum::segment::{Granted, StartProgress};
 use quorum::writer::{
     Attempt, ChosenLog, Obstacle, Takeover, Tenure, Testimony, Verdict, number_to_pass, tenure,
 };
+use testkit::seeds::violation;
 use types::{ComputeId, Membership, Owner};
 use uuid::Uuid;
 
-use crate::checkers::violation;
 use crate::log::up_to;
 use crate::mutations::Rule;
 use crate::volume::{attempt, index_of, segment_id};
@@ -104,7 +104,7 @@ impl World {
     fn begin_attempt(&mut self, attempt: Attempt, above: u64, renews: Option<usize>) {
         let unique = match renews {
             Some(renewed) => self.writers[renewed].epoch().writer,
-            None => Uuid::from_u64_pair(self.random.next(), self.writers.len() as u64),
+            None => Uuid::from_u64_pair(self.random.bits(), self.writers.len() as u64),
         };
         let takeover = Takeover::new(attempt.clone(), above, unique);
         let mut writer = Writer::new(attempt, takeover, self.now);
@@ -183,7 +183,10 @@ impl World {
         let state = &mut self.writers[writer];
         state.phase = Phase::Held;
         state.marks = state.takeover.watermarks();
-        self.oracle.read(&state.log, state.certain_at_begin);
+        let list: Vec<usize> = state.log.iter().map(|record| record.write).collect();
+        if let Err(problem) = self.oracle.read(&list, state.certain_at_begin) {
+            violation("client", problem);
+        }
         if let Some(renewed) = state.renews {
             self.continue_log(writer, renewed);
         }

@@ -3,12 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use crate::checkers::{Ledger, violation};
+use testkit::seeds::violation;
+use testkit::{Oracle, Random};
+
+use crate::checkers::Ledger;
 use crate::faults::{Node, Rates};
 use crate::mutations::Rule;
 use crate::network::{Message, Partition};
-use crate::oracle::Oracle;
-use crate::random::Random;
 use crate::segment::Segment;
 use crate::volume::{MEMBERS, NODES, assigned_segment, first_membership, imported_segment};
 use crate::writer::Writer;

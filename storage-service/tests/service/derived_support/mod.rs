@@ -1,5 +1,4 @@
 //! A node's derived state over a log in memory, and a writer of small, real WAL records.
-mod records;
 
 use std::io;
 use std::sync::Arc;
@@ -8,15 +7,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use storage_service::derived::{Derived, DerivedSettings, ReadPage, RecordLog};
 use storage_service::log::{LogPosition, LogRecords, LogView};
+use testkit::records::control_file_with;
 use tokio::sync::watch;
 use types::{Base, ContentItem, DatabaseKey, ForkNumber, Lsn, PageKey, RelFileNode, RelFork};
 use uuid::Uuid;
 use wal::{InRun, RawRecord};
 
-pub use records::{FACTS, WalWriter, control_file};
-
-/// The end of the base, in the middle of a WAL segment.
-pub const BASE: Lsn = Lsn(0x500_0400);
+pub use testkit::records::{BASE, FACTS, WalWriter, control_file};
 
 /// A log that keeps its records in a vector. A record's position is its index.
 #[derive(Default)]
@@ -106,9 +103,7 @@ pub fn empty_base() -> Vec<ContentItem> {
 /// Returns an empty base whose last checkpoint has other values in these words of `CheckPoint`, each given by its
 /// offset.
 pub fn empty_base_of_checkpoint(words: &[(usize, u32)]) -> Vec<ContentItem> {
-    vec![ContentItem::ControlFile(records::control_file_with(
-        &FACTS, words,
-    ))]
+    vec![ContentItem::ControlFile(control_file_with(&FACTS, words))]
 }
 
 impl Node {

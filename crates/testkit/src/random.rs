@@ -1,5 +1,7 @@
 //! Random numbers that are the same for the same seed.
 
+use std::time::Duration;
+
 pub struct Random(u64);
 
 impl Random {
@@ -7,7 +9,7 @@ impl Random {
         Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub fn bits(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -15,11 +17,19 @@ impl Random {
     }
 
     pub fn below(&mut self, limit: usize) -> usize {
-        ((self.next() >> 33) as usize) % limit.max(1)
+        ((self.bits() >> 33) as usize) % limit.max(1)
     }
 
     pub fn chance(&mut self, percent: usize) -> bool {
         self.below(100) < percent
+    }
+
+    pub fn up_to(&mut self, longest: Duration) -> Duration {
+        Duration::from_nanos(self.bits() % (longest.as_nanos() as u64 + 1))
+    }
+
+    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
     }
 
     /// Picks one of the choices, with a probability in proportion to its weight. `None` if nothing has any weight.

@@ -4,6 +4,9 @@ use bytes::Bytes;
 use types::{ClusterFacts, DatabaseKey, Lsn, RelFileNode, RelFork};
 use wal::{RawRecord, WalLayout};
 
+/// The end of the base, in the middle of a WAL segment.
+pub const BASE: Lsn = Lsn(0x500_0400);
+
 pub const FACTS: ClusterFacts = ClusterFacts {
     system_identifier: 7_400_000_000_000_000_000,
     timeline: 1,
@@ -57,7 +60,7 @@ pub fn control_file_with(facts: &ClusterFacts, checkpoint_words: &[(usize, u32)]
     word(228, facts.wal_segment_bytes);
     word(252, u32::from(facts.data_checksums));
     file[..8].copy_from_slice(&facts.system_identifier.to_le_bytes());
-    let checkpoint = super::BASE.0 - 0x78;
+    let checkpoint = BASE.0 - 0x78;
     file[32..40].copy_from_slice(&checkpoint.to_le_bytes());
     file[40..48].copy_from_slice(&checkpoint.to_le_bytes());
     let crc = crc32c::crc32c(&file[..288]);
@@ -156,6 +159,11 @@ impl WalWriter {
             end,
             bytes: bytes.into(),
         }
+    }
+
+    /// Returns an `XLOG_SWITCH`, which ends with its WAL segment.
+    pub fn switch(&mut self) -> RawRecord {
+        self.record(RM_XLOG, 0x40, 0, &[], &[])
     }
 
     /// Returns the start of the last record.

@@ -3,9 +3,6 @@
 //! A write without an answer is unknown. It may be missing from one read and appear in a later one. Once it has been
 //! acknowledged or read, it is in every read that begins afterwards.
 
-use crate::checkers::violation;
-use crate::log::Record;
-
 #[derive(Default)]
 pub struct Oracle {
     /// For each write, the length of `certain` when it began.
@@ -33,15 +30,16 @@ impl Oracle {
     }
 
     /// Checks a read of the whole list.
-    pub fn read(&mut self, records: &[Record], certain_at_begin: usize) {
-        let list: Vec<usize> = records.iter().map(|record| record.write).collect();
-        if let Err(problem) = self.judge(&list, certain_at_begin) {
-            violation("client", problem);
-        }
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn read(&mut self, list: &[usize], certain_at_begin: usize) -> Result<(), String> {
+        self.judge(list, certain_at_begin)?;
         for &write in list.iter().skip(self.longest_read.len()) {
             self.confirm(write);
             self.longest_read.push(write);
         }
+        Ok(())
     }
 
     fn judge(&self, list: &[usize], certain_at_begin: usize) -> Result<(), String> {
@@ -92,15 +90,7 @@ fn the_oracle_lets_only_unknown_writes_be_missing() {
     ] {
         assert!(oracle.judge(wrong, 1).is_err(), "{wrong:?}");
     }
-    let lsn = types::Lsn::INVALID;
-    oracle.read(
-        &[acknowledged, unknown].map(|write| Record {
-            start: lsn,
-            end: lsn,
-            write,
-        }),
-        1,
-    );
+    assert_eq!(oracle.read(&[acknowledged, unknown], 1), Ok(()));
     assert!(oracle.judge(&[acknowledged], oracle.certain()).is_err());
     assert!(oracle.judge(&[acknowledged, other], 1).is_err());
 }

@@ -1,10 +1,20 @@
 //! Runs a simulation with many seeds, on all processors.
 
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::panic::UnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::checkers::Violation;
+pub struct Violation {
+    pub checker: &'static str,
+    pub message: String,
+}
+
+/// Ends the run. Unlike a panic this prints nothing, because mutations are expected to end so.
+pub fn violation(checker: &'static str, message: String) -> ! {
+    std::panic::resume_unwind(Box::new(Violation { checker, message }))
+}
 
 fn setting(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
@@ -25,6 +35,22 @@ pub fn seeds(usual: u64, full: u64) -> RangeInclusive<u64> {
     1..=setting("PG_QUORUM_TEST_SEEDS").unwrap_or(if is_full { full } else { usual })
 }
 
+/// Prints the sums of the runs' counts.
+///
+/// # Panics
+/// If one of `expected` has happened less than once in a hundred runs. Such a simulation proves little.
+pub fn report_counts<K: Borrow<str>>(runs: &[BTreeMap<K, u64>], expected: &[&str]) {
+    let mut total = BTreeMap::<&str, u64>::new();
+    for (what, count) in runs.iter().flatten() {
+        *total.entry(what.borrow()).or_default() += count;
+    }
+    println!("{} seeds, no violation: {total:#?}", runs.len());
+    for what in expected {
+        let count = total.get(what).copied().unwrap_or(0);
+        assert!(count >= runs.len() as u64 / 100, "too few {what}");
+    }
+}
+
 /// Makes one run.
 ///
 /// # Errors
@@ -42,14 +68,14 @@ pub fn try_seed<T>(run: impl FnOnce() -> T + UnwindSafe) -> Result<T, Violation>
 /// Runs a simulation with each seed, and returns the results in any order.
 ///
 /// # Panics
-/// At the first seed that fails, with the command that replays it.
-pub fn for_each_seed<T: Send>(seeds: RangeInclusive<u64>, run: fn(u64) -> T) -> Vec<T> {
+/// At the first seed that fails, with the command that replays it in `suite`.
+pub fn for_each_seed<T: Send>(suite: &str, seeds: RangeInclusive<u64>, run: fn(u64) -> T) -> Vec<T> {
     let next = AtomicU64::new(*seeds.start());
     let run_or_stop = |seed| {
         try_seed(|| run(seed)).map_err(|Violation { checker, message }| {
             next.store(seeds.end() + 1, Ordering::Relaxed);
             format!(
-                "seed {seed} fails; to replay it: cargo xtask test sim --seed {seed}\n{checker}: {message}"
+                "seed {seed} fails; to replay it: cargo xtask test {suite} --seed {seed}\n{checker}: {message}"
             )
         })
     };

@@ -1,0 +1,332 @@
+//! A server's process: the client library, driven as the link worker drives it, and sessions that write and read. It has no files.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{
+    AppendLimits, Appender, Attachment, ClientConfig, Healer, HealingEvent, PageContent, PageError,
+    PageReader, PageRequest, TakeError, TakeRequest, Taken, WalBatch, WalSource, WalSourceError,
+    renew_volume, take_volume,
+};
+use parking_lot::Mutex;
+use testkit::Random;
+use testkit::records::{FACTS, WalWriter};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use types::Lsn;
+
+use crate::ledger::{self, check_pages, fail};
+use crate::list::{self, BLOCKS, CAPACITY, FORK, Log, Record, Rows};
+
+/// How often to check for contenders and for the progress of healing.
+const POLL: Duration = Duration::from_millis(200);
+const READ_PATIENCE: Duration = Duration::from_secs(5);
+/// The most commits that wait at a time.
+const SESSIONS: usize = 8;
+/// The writes of the last compute of a run. Earlier ones leave room for them.
+const LAST_WRITES: usize = 3;
+/// How many durable records the read point is behind at most.
+const READ_POINT_LAG: usize = 20;
+
+/// The arguments of a server's process.
+pub struct Compute {
+    pub config: ClientConfig,
+    pub request: TakeRequest,
+    pub replace_after: Duration,
+    /// The longest pause between two writes.
+    pub pause: Duration,
+    /// Whether it writes only a little, and then reports when the volume is healed.
+    pub is_last: bool,
+}
+
+struct Writer {
+    compute: Compute,
+    random: RefCell<Random>,
+    attachment: watch::Sender<Arc<Attachment>>,
+    appender: RefCell<Arc<Appender>>,
+    log: SharedLog,
+    /// The ends and the writes of the commits that are not acknowledged.
+    waiting: RefCell<VecDeque<(Lsn, usize)>>,
+    is_done: Cell<bool>,
+}
+
+/// The volume's log, and this writer's records after it.
+#[derive(Clone)]
+struct SharedLog(Arc<Mutex<Log>>);
+
+fn batch_of(previous_end: Lsn, records: &[Arc<Record>]) -> Option<WalBatch> {
+    Some(WalBatch {
+        previous_end,
+        end: records.last()?.raw.end,
+        records: list::bytes_of(records).into(),
+        gaps: Vec::new(),
+    })
+}
+
+impl WalSource for SharedLog {
+    fn read(&self, after: Lsn, until: Lsn, _max_bytes: usize) -> Result<WalBatch, WalSourceError> {
+        batch_of(after, list::between(&self.0.lock(), after, until)).ok_or(WalSourceError::NotHeld(after))
+    }
+}
+
+pub fn log_progress(line: &str) {
+    tracing::info!("{line}");
+}
+
+/// Checks that faults or rivals can explain why the volume was not taken.
+pub fn check_refusal(error: &TakeError) {
+    match error {
+        TakeError::NoQuorum { .. }
+        | TakeError::OwnerAlive { .. }
+        | TakeError::Superseded { .. }
+        | TakeError::Contended { .. } => tracing::info!("cannot take the volume: {error}"),
+        TakeError::Config(_)
+        | TakeError::NoVolume { .. }
+        | TakeError::WhichVolume(_)
+        | TakeError::OtherCluster { .. }
+        | TakeError::OtherContent { .. }
+        | TakeError::Contradiction(_) => fail("nothing lost", error),
+    }
+}
+
+/// Reads all pages as of `lsn`.
+pub async fn read_pages(reader: &PageReader, lsn: Lsn) -> Option<Vec<Rows>> {
+    let request = PageRequest {
+        fork: FORK,
+        blocks: &BLOCKS,
+        lsn,
+        not_modified_since: lsn,
+        patience: READ_PATIENCE,
+    };
+    let rows = |page| match page {
+        PageContent::Zeros => Rows::default(),
+        PageContent::Bytes(page) => Rows::of(&page),
+    };
+    match reader.get_pages(request).await {
+        Ok(answer) => Some(answer.pages.into_iter().map(rows).collect()),
+        Err(PageError::CannotBeBuilt(why)) => fail("right pages", why),
+        Err(error @ (PageError::NoAnswer(_) | PageError::Fenced(_))) => {
+            tracing::info!("cannot read at {lsn}: {error}");
+            None
+        }
+    }
+}
+
+impl Compute {
+    /// Runs until it has lost the volume, or cannot take it.
+    pub async fn run(self, random: Random) {
+        let certain_at_begin = ledger::with(|ledger| ledger.oracle.certain());
+        let ready = match take_volume(&self.config, self.request.clone(), &log_progress).await {
+            Ok(Taken::Ready(ready)) => ready,
+            Ok(Taken::Empty(_)) => fail("nothing lost", "the volume is empty"),
+            Err(error) => return check_refusal(&error),
+        };
+        let (start, attachment) = (ready.attachment.start_lsn(), ready.attachment);
+        tracing::info!("epoch {} starts at {start}", attachment.epoch);
+        let log = ledger::with(|ledger| {
+            ledger.note_holder(&attachment);
+            ledger.add("takeovers", 1);
+            ledger.add(
+                "takeovers during a change",
+                attachment.membership.is_joint().into(),
+            );
+            ledger.add("logs cut", ready.cut_segments as u64);
+            SharedLog(Arc::new(Mutex::new(ledger.log_of(&attachment.history, start))))
+        });
+        let writer = Writer {
+            appender: RefCell::new(self.start_appender(&attachment, start, &log)),
+            compute: self,
+            random: RefCell::new(random),
+            attachment: watch::Sender::new(Arc::new(attachment)),
+            log,
+            waiting: RefCell::default(),
+            is_done: Cell::new(false),
+        };
+        tokio::select! {
+            () = writer.hold() => {}
+            () = writer.serve(start, certain_at_begin) => {}
+        }
+    }
+
+    fn start_appender(&self, attachment: &Attachment, end: Lsn, log: &SharedLog) -> Arc<Appender> {
+        let (source, transport) = (Arc::new(log.clone()), self.config.transport.clone());
+        let appender = Appender::start(attachment.clone(), end, source, AppendLimits::DEFAULT, transport);
+        let appender = appender.expect("the addresses are valid");
+        appender.look_at(self.config.nodes.clone());
+        Arc::new(appender)
+    }
+}
+
+impl Writer {
+    fn attachment(&self) -> Arc<Attachment> {
+        self.attachment.borrow().clone()
+    }
+
+    fn appender(&self) -> Arc<Appender> {
+        self.appender.borrow().clone()
+    }
+
+    /// Acknowledges commits, heals, and renews the epoch, until another compute has the volume.
+    async fn hold(&self) {
+        loop {
+            let appender = self.appender();
+            let renewal = async {
+                self.heal_until_contested(&appender).await;
+                renew_volume(&self.attachment(), &self.compute.config.transport, &log_progress).await
+            };
+            let renewed = tokio::select! {
+                renewed = renewal => renewed,
+                () = self.acknowledge(&appender) => unreachable!("the appender is still there"),
+            };
+            let Ok(renewed) = renewed else {
+                return ledger::count("writers fenced");
+            };
+            ledger::count("renewals");
+            ledger::with(|ledger| ledger.note_holder(&renewed));
+            self.appender.replace(
+                self.compute
+                    .start_appender(&renewed, appender.appended_to(), &self.log),
+            );
+            self.attachment.send_replace(Arc::new(renewed));
+        }
+    }
+
+    async fn acknowledge(&self, appender: &Appender) {
+        let mut durability = appender.durability();
+        loop {
+            let vdl = durability.borrow_and_update().vdl;
+            let Attachment { epoch, history, .. } = &*self.attachment();
+            ledger::with(|ledger| {
+                ledger.claim_durable(format_args!("the writer of epoch {epoch}"), history, vdl);
+                while let Some((_, write)) = self.waiting.borrow_mut().pop_front_if(|(end, _)| *end <= vdl) {
+                    ledger.acknowledge(write);
+                }
+            });
+            if durability.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn heal_until_contested(&self, appender: &Appender) {
+        let attachment = self.attachment.clone();
+        let mut healer = Healer::start(appender, Some(self.compute.replace_after), move |changed| {
+            let (before, after) = (
+                attachment.send_replace(Arc::new(changed.clone())),
+                &changed.membership,
+            );
+            let is_reverted = before
+                .membership
+                .old_set()
+                .all(|member| after.member(member.segment).is_some());
+            ledger::count(match (after.is_joint(), is_reverted) {
+                (true, _) => "changes begun",
+                (false, true) => "changes reverted",
+                (false, false) => "changes finished",
+            });
+            Ok(())
+        });
+        while !appender.is_contested() {
+            while let Some(HealingEvent::Step(text) | HealingEvent::Problem(text)) = healer.next_event() {
+                tracing::info!("{text}");
+            }
+            if self.is_done.get() {
+                let is_settled = healer.progress().activity.is_empty() && self.waiting.borrow().is_empty();
+                let settled =
+                    is_settled.then(|| (self.attachment().membership.clone(), appender.appended_to()));
+                ledger::with(|ledger| ledger.settled = settled);
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Shows the whole list to the oracle, and then runs the sessions.
+    async fn serve(&self, start: Lsn, certain_at_begin: usize) {
+        let reader = PageReader::following(self.attachment.subscribe(), &self.compute.config.transport);
+        let mut reader = reader.expect("the addresses are valid");
+        let list = loop {
+            if let Some(pages) = self.read(&mut reader, start).await {
+                break list::list_of(&pages);
+            }
+            sleep(POLL).await;
+        };
+        if let Err(problem) = ledger::with(|ledger| ledger.oracle.read(&list, certain_at_begin)) {
+            fail("client", problem);
+        }
+        tokio::join!(self.write(start, list.len()), self.read_at_random(reader, start));
+    }
+
+    async fn read(&self, reader: &mut PageReader, lsn: Lsn) -> Option<Vec<Rows>> {
+        *reader = reader
+            .with_members(&self.attachment().membership)
+            .expect("the addresses are valid");
+        let pages = read_pages(reader, lsn).await?;
+        check_pages(
+            format_args!("the writer at {lsn}"),
+            &pages,
+            list::up_to(&self.log.0.lock(), lsn),
+        );
+        ledger::count("reads");
+        Some(pages)
+    }
+
+    /// Reads between a read point that follows the VDL, and the end of the writer's own log.
+    async fn read_at_random(&self, mut reader: PageReader, start: Lsn) {
+        loop {
+            let pause = self.random.borrow_mut().up_to(4 * POLL);
+            sleep(pause).await;
+            let (appender, log) = (self.appender(), self.log.0.lock().clone());
+            let oldest = list::up_to(&log, appender.vdl())
+                .len()
+                .saturating_sub(READ_POINT_LAG);
+            let end_of = |index: usize| log.get(index).map_or(start, |record| record.raw.end.max(start));
+            appender.set_pgmrpl(end_of(oldest));
+            let lsn = end_of(oldest + self.random.borrow_mut().below(log.len() - oldest));
+            drop(appender);
+            self.read(&mut reader, lsn).await;
+        }
+    }
+
+    async fn write(&self, start: Lsn, length: usize) {
+        let mut wal = WalWriter::new(FACTS, start);
+        let limit = match self.compute.is_last {
+            true => CAPACITY.min(length + LAST_WRITES),
+            false => CAPACITY - LAST_WRITES,
+        };
+        for position in length..limit {
+            let pause = self.random.borrow_mut().up_to(self.compute.pause);
+            sleep(pause).await;
+            while self.waiting.borrow().len() >= SESSIONS {
+                sleep(self.compute.pause).await;
+            }
+            self.commit(&mut wal, position);
+        }
+        self.is_done.set(true);
+    }
+
+    /// Appends a row, sometimes after a record that only makes the log longer.
+    fn commit(&self, wal: &mut WalWriter, position: usize) {
+        let mut random = self.random.borrow_mut();
+        let filler = match random.below(100) {
+            0..3 => Some(wal.switch()),
+            3..15 => Some(wal.logical_message(random.below(4000))),
+            15 => Some(wal.logical_message(random.below(100_000))),
+            _ => None,
+        };
+        let write = ledger::with(|ledger| ledger.oracle.begin_write());
+        let row = Record::append(wal, position, write);
+        self.waiting.borrow_mut().push_back((row.raw.end, write));
+        let filler = filler.map(|raw| Record { raw, write: None });
+        let records = Vec::from_iter(filler.into_iter().chain([row]).map(Arc::new));
+        let (epoch, appender) = (self.attachment().epoch, self.appender());
+        ledger::with(|ledger| {
+            records
+                .iter()
+                .for_each(|record| ledger.note_written(epoch, record.clone()))
+        });
+        self.log.0.lock().extend(records.clone());
+        appender.append(batch_of(appender.appended_to(), &records).expect("there is a row"));
+    }
+}

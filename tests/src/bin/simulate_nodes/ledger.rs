@@ -1,0 +1,198 @@
+//! What all processes have written and claimed, and the invariants that hold between them. It uses none of the product's quorum
+//! arithmetic.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::{Arc, LazyLock, Mutex};
+
+use client::Attachment;
+use testkit::Oracle;
+use testkit::records::BASE;
+use types::{ComputeId, Epoch, History, Lsn, Membership, SegmentId};
+use uuid::Uuid;
+
+use crate::kernel;
+use crate::list::{self, Log, Record, Rows};
+
+const WRITE_QUORUM: usize = 4;
+
+#[derive(Default)]
+pub struct Ledger {
+    pub oracle: Oracle,
+    pub counts: BTreeMap<String, u64>,
+    /// The records that each writer has made.
+    written: BTreeMap<Uuid, Log>,
+    /// The longest log that anybody has taken for durable.
+    pub durable: Log,
+    /// How much of it was taken for durable under each epoch.
+    claims: BTreeMap<Epoch, Lsn>,
+    /// Where each epoch that was held has started.
+    starts: BTreeMap<Epoch, Lsn>,
+    pub last_held: BTreeMap<ComputeId, u64>,
+    pub segments: BTreeMap<SegmentId, SegmentMarks>,
+    /// The last compute's members and the end of its log, while it has nothing left to write or to heal.
+    pub settled: Option<(Membership, Lsn)>,
+}
+
+/// What a segment has reported, and may not forget.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SegmentMarks {
+    /// Identifies the content of a node's disk, from one wipe to the next.
+    pub disk: usize,
+    pub promised: Epoch,
+    pub scl: Lsn,
+    /// The started epoch, and the SCL under it. `None` while a Start may have cut the log.
+    pub started: Option<(Epoch, Lsn)>,
+    pub durable_end: Lsn,
+    /// The position at which all of its pages were last found right.
+    pub pages_checked_at: Lsn,
+}
+
+/// No thread blocks while it holds this.
+static LEDGER: LazyLock<Mutex<Ledger>> = LazyLock::new(Mutex::default);
+
+pub fn with<T>(use_it: impl FnOnce(&mut Ledger) -> T) -> T {
+    use_it(&mut LEDGER.lock().expect("a panic ends the process"))
+}
+
+pub fn count(what: &str) {
+    with(|ledger| ledger.add(what, 1));
+}
+
+/// Ends the run.
+pub fn fail(checker: &str, message: impl Display) -> ! {
+    eprintln!("{checker}: {message}");
+    kernel::end(1)
+}
+
+/// Checks the pages that somebody has read at the end of `log`.
+pub fn check_pages(reader: impl Display, pages: &[Rows], log: &[Arc<Record>]) {
+    let expected = list::expected_pages(log);
+    if pages != expected {
+        fail(
+            "right pages",
+            format!("{reader} has read {pages:?}, but the log gives {expected:?}"),
+        );
+    }
+}
+
+impl Ledger {
+    pub fn add(&mut self, what: &str, count: u64) {
+        *self.counts.entry(what.to_owned()).or_default() += count;
+    }
+
+    pub fn note_written(&mut self, epoch: Epoch, record: Arc<Record>) {
+        self.written.entry(epoch.writer).or_default().push(record);
+    }
+
+    /// Returns the log of a history up to `end`, as its writers have made it.
+    pub fn log_of(&self, history: &History, end: Lsn) -> Log {
+        let entries = history.entries();
+        let ends = entries
+            .iter()
+            .skip(1)
+            .map(|next| next.start_lsn.min(end))
+            .chain([end]);
+        let parts = entries.iter().zip(ends).filter_map(|(entry, end)| {
+            Some(list::between(
+                self.written.get(&entry.epoch.writer)?,
+                entry.start_lsn,
+                end,
+            ))
+        });
+        parts.flatten().cloned().collect()
+    }
+
+    /// Checks that somebody may take the log of a history for durable up to `end`.
+    pub fn claim_durable(&mut self, who: impl Display, history: &History, end: Lsn) {
+        let Some(last) = history.last() else { return };
+        let log = self.log_of(history, end);
+        if log.last().map_or(BASE, |record| record.raw.end) != end.max(BASE) {
+            fail(
+                "one durable log",
+                format!("{who} takes {end} for durable, where no record of {history:?} ends"),
+            );
+        }
+        if let Some((record, _)) = log
+            .iter()
+            .zip(&self.durable)
+            .find(|(own, other)| !Arc::ptr_eq(own, other))
+        {
+            let at = record.raw.end;
+            fail(
+                "one durable log",
+                format!("{who} and somebody else take different records for durable at {at}"),
+            );
+        }
+        let claim = self.claims.entry(last.epoch).or_default();
+        *claim = log.last().map_or(*claim, |record| record.raw.end.max(*claim));
+        if log.len() > self.durable.len() {
+            self.durable = log;
+        }
+        self.check_starts();
+    }
+
+    /// Checks that a write quorum of disks has synced a write, and tells the oracle.
+    pub fn acknowledge(&mut self, write: usize) {
+        let copies = kernel::disks_that_synced(write as u32);
+        if copies < WRITE_QUORUM {
+            fail(
+                "enough copies",
+                format!("write {write} is acknowledged with {copies} synced copies"),
+            );
+        }
+        self.oracle.confirm(write);
+        self.add("commits acknowledged", 1);
+    }
+
+    /// Checks the start of an epoch that a write quorum has reached.
+    pub fn note_holder(&mut self, attachment: &Attachment) {
+        let Attachment {
+            epoch,
+            history,
+            owner,
+            ..
+        } = attachment;
+        self.starts.insert(*epoch, attachment.start_lsn());
+        self.last_held.insert(owner.compute, epoch.number);
+        self.claim_durable(
+            format_args!("the holder of epoch {epoch}"),
+            history,
+            attachment.start_lsn(),
+        );
+    }
+
+    /// Checks that each epoch starts with all that is durable under an earlier one, whichever has acted first.
+    fn check_starts(&self) {
+        for (later, start) in &self.starts {
+            if let Some((earlier, claim)) = self.claims.range(..later).find(|(_, claim)| *claim > start) {
+                fail(
+                    "nothing lost",
+                    format!("{claim} is durable under epoch {earlier}, but epoch {later} starts at {start}"),
+                );
+            }
+        }
+    }
+
+    /// Checks a segment's report against its earlier ones.
+    pub fn note_segment(&mut self, segment: SegmentId, now: SegmentMarks) {
+        let before = *self.segments.entry(segment).or_insert(now);
+        if now.disk != before.disk {
+            fail("no amnesia", format!("segment {segment} has outlived its disk"));
+        }
+        let has_shrunk = now.started.is_some() && now.started < before.started;
+        if now.promised < before.promised || now.scl < before.durable_end || has_shrunk {
+            fail(
+                "nothing forgotten",
+                format!("segment {segment} goes from {before:?} to {now:?}"),
+            );
+        }
+        let marks = SegmentMarks {
+            started: now.started.or(before.started),
+            durable_end: now.durable_end.max(before.durable_end),
+            pages_checked_at: before.pages_checked_at,
+            ..now
+        };
+        self.segments.insert(segment, marks);
+    }
+}

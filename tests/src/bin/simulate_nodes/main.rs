@@ -1,0 +1,70 @@
+//! One run of whole storage nodes and of the client library on simulated machines. The suite `sim` starts it for each seed, and
+//! docs/verification.md says what it covers.
+//!
+//! * `kernel`: threads, clocks, network and disks that a seed determines
+//! * `world`: the course of a run, and `faults`: what strikes in it
+//! * `node`, `compute`, `tools`: the processes
+//! * `list`: the clients' data as records and pages
+//! * `ledger`: what all processes have claimed, and the invariants
+
+mod compute;
+mod faults;
+mod kernel;
+mod ledger;
+mod list;
+mod node;
+mod tools;
+mod world;
+
+use std::fmt;
+
+use anyhow::Context;
+use clap::Parser;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::FormatTime;
+
+use crate::kernel::MachineId;
+
+/// Prints the run's counts as JSON, or the invariant that is violated. `RUST_LOG=info` also prints each fault, and the logs of all
+/// processes.
+#[derive(Parser)]
+struct Arguments {
+    seed: u64,
+    /// Let all disks confirm syncs without doing them, which the checkers must find.
+    #[arg(long)]
+    lying_disks: bool,
+}
+
+fn main() -> anyhow::Result<()> {
+    let arguments = Arguments::parse();
+    kernel::isolate().context("cannot make a user namespace and a mount namespace")?;
+    kernel::start(arguments.seed);
+    std::panic::set_hook(Box::new(|panic| ledger::fail("no panic", panic)));
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr)
+        .with_timer(TimeAndPlace)
+        .with_target(false)
+        .with_ansi(false)
+        .init();
+
+    world::World::new(arguments.seed, arguments.lying_disks).run();
+    let counts = ledger::with(|ledger| ledger.counts.clone());
+    println!("{}", serde_json::to_string(&(kernel::digest(), counts))?);
+    kernel::end(0)
+}
+
+struct TimeAndPlace;
+
+impl FormatTime for TimeAndPlace {
+    fn format_time(&self, writer: &mut Writer<'_>) -> fmt::Result {
+        write!(
+            writer,
+            "{:10.6} {:9}",
+            kernel::now().as_secs_f64(),
+            MachineId::current().address()
+        )
+    }
+}

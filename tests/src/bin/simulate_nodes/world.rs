@@ -1,0 +1,276 @@
+//! The course of a run: an import, some seconds of faults, the loss of all computes, and the wait until the volume is whole again.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use client::{ClientConfig, OwnFiles, TakeRequest};
+use storage_service::derived::RedoThreads;
+use storage_service::node::NodeConfig;
+use testkit::Random;
+use types::{AzName, ComputeId, NodeName, Owner, SegmentId};
+use uuid::Uuid;
+
+use crate::compute::Compute;
+use crate::faults::{Faults, Repair};
+use crate::kernel::{self, Fsync, MachineId, Weather};
+use crate::ledger::{self, fail};
+use crate::node::NodeProcess;
+use crate::tools;
+
+pub const ZONES: usize = 3;
+/// Each zone has a spare.
+pub const NODES: usize = 3 * ZONES;
+/// The number of servers that take turns. Each can have several processes, as after a copy of its directory.
+const COMPUTES: usize = 3;
+const PORT: u16 = 7101;
+pub const DISK_BYTES: u64 = 8 << 30;
+/// How often to start the processes that are missing.
+const TICK: Duration = Duration::from_millis(100);
+/// The longest time from the end of the faults until the volume is whole.
+const HEALING_PATIENCE: Duration = Duration::from_secs(120);
+
+pub struct NodeMachine {
+    pub machine: MachineId,
+    pub process: NodeProcess,
+    pub down_until: Duration,
+}
+
+pub struct World {
+    pub random: Random,
+    pub nodes: Vec<NodeMachine>,
+    pub computes: Vec<MachineId>,
+    pub tools: Vec<MachineId>,
+    pub faults: Faults,
+    pub config: ClientConfig,
+    pub fsync: Fsync,
+    pub replace_after: Duration,
+    write_pause: Duration,
+    /// The number of disks so far.
+    disks: usize,
+}
+
+pub fn milliseconds(random: &mut Random, choices: &[u64]) -> Duration {
+    Duration::from_millis(random.pick(choices))
+}
+
+impl NodeMachine {
+    fn is_stopping(&self) -> bool {
+        self.process.must_stop.load(Ordering::Relaxed) && self.machine.has_process()
+    }
+}
+
+impl World {
+    pub fn new(seed: u64, has_lying_disks: bool) -> World {
+        let mut random = Random::new(seed);
+        let root = std::path::Path::new("/tmp");
+        kernel::mount_empty(root, DISK_BYTES);
+        let mut settings = NodeConfig::new("", "", String::new(), root.to_owned());
+        settings.lease = milliseconds(&mut random, &[1500, 3000]);
+        settings.log.file_bytes = random.pick(&[8 << 10, 64 << 10]);
+        settings.log.retention_bytes = 0;
+        settings.derived.round_wal_bytes = random.pick(&[4 << 10, 1 << 20, 512 << 20]);
+        settings.derived.idle_before_round = milliseconds(&mut random, &[300, 10_000]);
+        let redo_threads = NonZeroUsize::MIN.saturating_add(random.below(2));
+        let node = |index| {
+            let (machine, name) = (MachineId::add(), format!("n{}", index + 1));
+            let mut config = NodeConfig {
+                listen: format!("{}:{PORT}", machine.address()),
+                data: root.join(&name),
+                name: NodeName(name),
+                az: AzName(format!("az{}", index % ZONES + 1)),
+                ..settings.clone()
+            };
+            config.derived.redo_threads = RedoThreads::new(redo_threads);
+            std::fs::create_dir(&config.data).expect("the root is empty");
+            kernel::mount_empty(&config.data, DISK_BYTES);
+            NodeMachine {
+                machine,
+                process: NodeProcess {
+                    config,
+                    disk: index,
+                    must_stop: Arc::default(),
+                    was_full: Arc::default(),
+                },
+                down_until: Duration::ZERO,
+            }
+        };
+        let nodes = Vec::from_iter((0..NODES).map(node));
+        let addresses = Vec::from_iter(nodes.iter().map(|node| node.process.config.listen.as_str()));
+        World {
+            config: ClientConfig::parse(&addresses.join(",")).expect("the addresses are valid"),
+            nodes,
+            computes: Vec::new(),
+            tools: Vec::new(),
+            faults: Faults::draw(&mut random),
+            fsync: Fsync {
+                longest: milliseconds(&mut random, &[1, 5, 20]),
+                is_lying: has_lying_disks,
+            },
+            replace_after: milliseconds(&mut random, &[500, 2000]),
+            write_pause: milliseconds(&mut random, &[30, 100, 300]),
+            disks: NODES,
+            random,
+        }
+    }
+
+    pub fn run(mut self) {
+        self.nodes
+            .iter()
+            .for_each(|node| node.machine.set_fsync(self.fsync));
+        self.create_volume();
+        let weather = Weather {
+            latency: milliseconds(&mut self.random, &[1, 10, 50]),
+            loss: self.random.pick(&[0, 0, 1, 5]),
+            stalls: self.random.pick(&[0, 1, 5]),
+        };
+        tracing::info!("{weather:?}");
+        kernel::set_weather(weather);
+        let end = kernel::now() + self.faults.duration;
+        while kernel::now() < end {
+            self.start_missing(false);
+            let pause = self.random.up_to(2 * TICK);
+            std::thread::sleep(pause);
+            self.strike_or_repair();
+        }
+
+        tracing::info!("the faults end");
+        kernel::set_weather(Weather { loss: 0, ..weather });
+        self.repair_all();
+        self.computes
+            .iter()
+            .chain(&self.tools)
+            .for_each(|machine| machine.kill());
+        if self.random.chance(30) {
+            (0..NODES).for_each(|node| self.cut_power(node));
+        }
+        let deadline = kernel::now() + HEALING_PATIENCE;
+        while !is_whole() || self.nodes.iter().any(NodeMachine::is_stopping) {
+            if kernel::now() > deadline {
+                let state = ledger::with(|ledger| format!("{:#?}\n{:#?}", ledger.settled, ledger.segments));
+                fail("healing completes", state);
+            }
+            self.start_missing(true);
+            std::thread::sleep(TICK);
+        }
+        let seconds = kernel::now().as_secs();
+        ledger::with(|ledger| ledger.add("simulated seconds", seconds));
+    }
+
+    /// Makes the volume on the first six nodes. Sometimes one of them misses the import.
+    fn create_volume(&mut self) {
+        self.start_nodes();
+        std::thread::sleep(30 * self.fsync.longest);
+        let absent = self.random.chance(15).then(|| self.random.below(2 * ZONES));
+        self.faults.lost.extend(absent);
+        let absent = absent.map(|node| self.nodes[node].machine);
+        let (mut config, request) = (self.config.clone(), self.take_request(true));
+        config.nodes.truncate(2 * ZONES);
+        let tool = self.start_tool(async move |_| {
+            tools::create(config, request, || absent.into_iter().for_each(MachineId::kill)).await;
+        });
+        while tool.has_process() {
+            std::thread::sleep(TICK / 10);
+        }
+    }
+
+    fn start_nodes(&mut self) {
+        for node in &self.nodes {
+            if kernel::now() >= node.down_until && !node.machine.has_process() {
+                let (process, random) = (node.process.clone(), Random::new(self.random.bits()));
+                kernel::spawn_on(node.machine, move || process.run(random));
+            }
+        }
+    }
+
+    fn start_missing(&mut self, is_last: bool) {
+        self.start_nodes();
+        self.computes.retain(|compute| compute.has_process());
+        if self.computes.is_empty() && (is_last || !self.faults.is_pending(Repair::StartServer)) {
+            self.start_compute(is_last);
+        }
+    }
+
+    fn take_request(&mut self, force: bool) -> TakeRequest {
+        let number = 1 + self.random.below(COMPUTES);
+        let compute = ComputeId(Uuid::from_u128(number as u128));
+        TakeRequest {
+            owner: Owner {
+                compute,
+                description: format!("compute {number}"),
+            },
+            last_held_epoch: ledger::with(|ledger| ledger.last_held.get(&compute).copied().unwrap_or(0)),
+            force,
+            expected_system_identifier: None,
+            files: OwnFiles::Cache,
+        }
+    }
+
+    pub fn start_compute(&mut self, is_last: bool) -> MachineId {
+        let force = is_last || self.random.chance(60);
+        let compute = Compute {
+            config: self.config.clone(),
+            request: self.take_request(force),
+            replace_after: self.replace_after,
+            pause: self.write_pause,
+            is_last,
+        };
+        let machine = self.start_client(async move |random| compute.run(random).await);
+        self.computes.push(machine);
+        machine
+    }
+
+    pub fn start_tool(&mut self, main: impl AsyncFnOnce(Random) + Send + 'static) -> MachineId {
+        let machine = self.start_client(main);
+        self.tools.push(machine);
+        machine
+    }
+
+    fn start_client(&mut self, main: impl AsyncFnOnce(Random) + Send + 'static) -> MachineId {
+        let (machine, random) = (MachineId::add(), Random::new(self.random.bits()));
+        kernel::spawn_on(machine, move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime
+                .expect("there are enough descriptors")
+                .block_on(main(random));
+        });
+        machine
+    }
+
+    pub fn cut_power(&mut self, node: usize) {
+        let torn = self.nodes[node].machine.lose_power();
+        ledger::with(|ledger| ledger.add("files torn", torn as u64));
+    }
+
+    /// Gives a node an empty disk.
+    pub fn wipe(&mut self, node: usize) {
+        self.cut_power(node);
+        let process = &mut self.nodes[node].process;
+        kernel::mount_empty(&process.config.data, DISK_BYTES);
+        self.disks += 1;
+        process.disk = self.disks;
+    }
+}
+
+/// Whether the last compute has committed, and each of six members, two in each zone, has all pages by itself.
+fn is_whole() -> bool {
+    ledger::with(|ledger| {
+        let Some((membership, end)) = &ledger.settled else {
+            return false;
+        };
+        let members = &membership.members;
+        let has_pages = |segment: &SegmentId| {
+            ledger
+                .segments
+                .get(segment)
+                .is_some_and(|marks| marks.pages_checked_at >= *end)
+        };
+        let in_zone_of = |zone: &AzName| members.iter().filter(|member| member.az == *zone).count();
+        BTreeSet::from_iter(members.iter().map(|member| &member.node)).len() == 2 * ZONES
+            && members
+                .iter()
+                .all(|member| has_pages(&member.segment) && in_zone_of(&member.az) == 2)
+    })
+}
