@@ -5,18 +5,23 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
+use client::{NewClone, clone_volume};
 use quorum::fork::{Fork, ForkError, Offer};
 use quorum::segment::Granted;
 use storage_service::derived::OpenSnapshot;
 use storage_service::derived::store::{Space, StoreBatch};
 use storage_service::disk::RealDisk;
 use storage_service::log::{AppendBatch, Needs};
+use storage_service::node::Segments;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use types::{AzName, Base, Lsn, Membership, NodeName, PageKey, SegmentId, SegmentMember, VolumeId, Way};
 use uuid::Uuid;
 use wal::RawRecord;
 
 use crate::derived_support::{BASE, FACTS, Node, WalWriter, main_fork};
 use crate::log_support::{Place, batch, epoch, history};
+use crate::six_nodes::Six;
 
 fn segment(number: u128) -> SegmentId {
     SegmentId(Uuid::from_u128(number))
@@ -259,4 +264,50 @@ fn a_clone_never_serves_an_image_from_after_its_fork() {
     node.coalesce();
     assert_eq!(node.derived.base().unwrap().facts.system_identifier, 42);
     assert_eq!(node.fill(table, 0, end), Some(1));
+}
+
+/// Forwards connections to a node. Those from before it has a clone break in place of their first answer after that.
+async fn relay(listener: TcpListener, node: String, segments: Arc<Segments>) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let (mut server, segments) = (TcpStream::connect(&node).await.unwrap(), Arc::clone(&segments));
+        tokio::spawn(async move {
+            let has_clone = || segments.list().len() > 1;
+            let is_doomed = !has_clone();
+            let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+                (client.split(), server.split());
+            let answers = async {
+                let mut buffer = vec![0; 1 << 16];
+                while let Ok(bytes @ 1..) = from_server.read(&mut buffer).await
+                    && !(is_doomed && has_clone())
+                    && to_client.write_all(&buffer[..bytes]).await.is_ok()
+                {}
+            };
+            tokio::select! {
+                () = answers => {}
+                _ = tokio::io::copy(&mut from_client, &mut to_server) => {}
+            }
+        });
+    }
+}
+
+/// The nodes of a busy volume of 10 GB took minutes for its log, and a connection did not answer a probe in time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_clone_outlives_connections_that_break_while_the_nodes_complete_it() {
+    let mut six = Six::start().await;
+    for index in 0..6 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let node = std::mem::replace(&mut six.addresses[index], address);
+        tokio::spawn(relay(listener, node, Arc::clone(six.node(index).segments())));
+    }
+    let mut writer = six.import().await;
+    let end = writer.commit(0).await;
+    let new = NewClone {
+        volume: VolumeId::random(),
+        name: None,
+        until: None,
+        token: None,
+    };
+    let cloned = clone_volume(&six.config(), &new).await.unwrap();
+    assert_eq!(cloned.lsn, end);
 }

@@ -1,5 +1,7 @@
 //! One call of `Admin.CloneSegment`.
 
+use std::time::{Duration, Instant};
+
 use proto::convert::CloneRequest;
 use proto::v1;
 use proto::v1::clone_reply::Reply;
@@ -10,16 +12,22 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
+use types::{Lsn, VolumeId};
 
 use crate::channel::NodeClient;
 use crate::error::within;
-use crate::{CallError, Transport};
+use crate::probe::status;
+use crate::{CallError, Timeouts, Transport};
+
+/// How often to ask for the status of a segment whose call has broken.
+const POLL: Duration = Duration::from_millis(250);
 
 /// A call whose node has made an offer.
 pub(super) struct CloneCall {
     steps: mpsc::Sender<Step>,
     replies: Streaming<v1::CloneReply>,
-    _node: NodeClient,
+    node: NodeClient,
+    timeouts: Timeouts,
 }
 
 impl CloneCall {
@@ -55,7 +63,8 @@ impl CloneCall {
         let mut call = CloneCall {
             steps,
             replies,
-            _node: node,
+            node,
+            timeouts,
         };
         let reply = tokio::time::timeout(timeouts.stall, call.next()).await;
         match reply.map_err(|_| CallError::TimedOut(timeouts.stall))?? {
@@ -67,13 +76,45 @@ impl CloneCall {
     }
 
     /// Waits as long as the node lives, because the time depends on the log that it has to index.
-    pub async fn complete(mut self, fork: &Fork) -> Result<(), CallError> {
+    pub async fn complete(mut self, fork: &Fork, volume: VolumeId, offer: &Offer) -> Result<(), CallError> {
         // If the call has ended, the reply has the reason.
         drop(self.steps.send(Step::Fork(fork.clone().into())).await);
-        match self.next().await? {
-            Reply::Ready(_) => Ok(()),
-            _ => Err(CallError::Malformed("a second offer".to_owned())),
+        match self.next().await {
+            Ok(Reply::Ready(_)) => Ok(()),
+            Ok(_) => Err(CallError::Malformed("a second offer".to_owned())),
+            Err(error @ (CallError::Broken(_) | CallError::Unreachable(_))) => {
+                match self.watch(fork.lsn(), volume, offer).await {
+                    true => Ok(()),
+                    false => Err(error),
+                }
+            }
+            Err(error) => Err(error),
         }
+    }
+
+    /// Follows the new segment by its status, because the node completes it even if the call has broken. Returns whether it
+    /// has become ready, or false when it makes no progress.
+    async fn watch(&self, lsn: Lsn, volume: VolumeId, offer: &Offer) -> bool {
+        let mut last_progress = (None, Instant::now());
+        while last_progress.1.elapsed() < self.timeouts.stall {
+            let status = status(&self.node, Some(volume), &self.timeouts).await;
+            if let Some(segment) = status.as_ref().ok().and_then(|node| node.segment(offer.segment)) {
+                let is_indexed = offer.pages_at.is_none() || segment.indexed_lsn >= lsn;
+                if segment.started == segment.promised && is_indexed {
+                    return true;
+                }
+                let progress = Some((
+                    segment.scl,
+                    segment.indexed_lsn,
+                    segment.counters.page_store_bytes,
+                ));
+                if progress != last_progress.0 {
+                    last_progress = (progress, Instant::now());
+                }
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        false
     }
 
     async fn next(&mut self) -> Result<Reply, CallError> {

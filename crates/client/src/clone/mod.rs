@@ -191,7 +191,8 @@ impl Cloning<'_> {
         for (offer, call) in self.offers.iter().zip(self.calls) {
             if let Some(member) = fork.membership.member(offer.segment) {
                 accepted.push(member);
-                answers.push(async move { (call.complete(fork).await, member, offer.pages_at.is_some()) });
+                let completed = call.complete(fork, self.new.volume, offer);
+                answers.push(async move { (completed.await, member, offer.pages_at.is_some()) });
             }
         }
         let quorum = QuorumSet::of(&fork.membership);
