@@ -14,7 +14,6 @@ pub mod access;
 pub mod derived;
 pub mod disk;
 pub mod log;
-mod memory;
 pub mod metrics;
 pub mod node;
 pub mod segment;

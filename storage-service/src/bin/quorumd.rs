@@ -21,6 +21,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 use types::Lsn;
 
+/// It returns free pages to the kernel within ten seconds, whichever thread has freed them.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// A storage node of pg_quorum.
 ///
 /// Examples:

@@ -1,6 +1,6 @@
 //! The token bucket behind which a snapshot is sent, so that the copy does not slow commits down.
 //!
-//! The rate halves when the log's syncs take twice as long as before the copy, and grows again when they do not.
+//! The rate halves when the log's syncs take twice as long as before the copy and a millisecond more, and grows again when they do not.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -11,6 +11,8 @@ use crate::log::LogCounters;
 const FIRST_RATE: f64 = 128e6;
 const LOWEST_RATE: f64 = 4e6;
 const GROWTH: f64 = 1.25;
+/// The delay of a sync that commits do not notice. On a fast disk, any other write at all doubles the time of a sync.
+const HARMLESS_DELAY: Duration = Duration::from_millis(1);
 /// How often to adjust the rate. The bucket holds the tokens of this long.
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -79,7 +81,7 @@ impl Rate {
         self.usual_sync = self.usual_sync.or(sync);
         let is_slow = sync
             .zip(self.usual_sync)
-            .is_some_and(|(sync, usual)| sync >= 2 * usual);
+            .is_some_and(|(sync, usual)| sync >= usual + usual.max(HARMLESS_DELAY));
         if is_slow && self.bytes_per_second <= LOWEST_RATE {
             // The copy is not the cause: the load has changed.
             self.usual_sync = sync;
@@ -110,6 +112,15 @@ mod tests {
         assert_eq!(rate_after(&[19, 19]), 180);
         assert_eq!(rate_after(&[20, 20]), 32);
         assert_eq!(rate_after(&[20, 20, 10]), 40);
+    }
+
+    #[test]
+    fn a_fast_disk_may_take_a_millisecond_longer() {
+        let mut rate = Rate::new(FIRST_RATE, Some(Duration::from_micros(200)));
+        rate.adjust(Some(Duration::from_micros(1100)), true);
+        assert_eq!(rate.bytes_per_second, FIRST_RATE);
+        rate.adjust(Some(Duration::from_micros(1200)), true);
+        assert_eq!(rate.bytes_per_second, FIRST_RATE / 2.0);
     }
 
     #[test]

@@ -75,7 +75,6 @@ pub fn run(engine: &Arc<Engine>) {
                 Ok(()) => {
                     engine.clear_failure(BackgroundWork::Coalescing);
                     engine.round_end.notify();
-                    crate::memory::release_free();
                     size = match is_out_of_turn {
                         true => RoundSize::random(),
                         false => RoundSize::FULL,

@@ -109,12 +109,8 @@ impl IncomingSnapshot {
         part.crc32c = crc32c::crc32c_append(part.crc32c, content);
         part.file.write_all(content)?;
         // This advice starts the write to the disk, so that neither the copy nor the log waits for a whole file at its sync.
-        let _ = rustix::fs::fadvise(
-            &part.file,
-            part.bytes - content.len() as u64,
-            None,
-            rustix::fs::Advice::DontNeed,
-        );
+        // It also frees the pages that are written already, so that the copy does not fill the kernel's cache.
+        let _ = rustix::fs::fadvise(&part.file, 0, None, rustix::fs::Advice::DontNeed);
         self.progress.lock().copied_bytes += content.len() as u64;
         match crc32c {
             None => self.part = Some(part),

@@ -154,7 +154,6 @@ impl Segments {
             tracing::info!(node = %self.config.name, %segment, "closed an idle segment");
             let kept = open.segment.release();
             drop(open);
-            crate::memory::release_free();
             (kept, Condition::on_disk(&self.dir, segment))
         };
         let (kept, condition) = spawn_blocking(close).await?;
