@@ -19,13 +19,18 @@ const CLIENTS: u32 = 8;
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let rig = cluster_to_import(bench)?;
     seconds_to_answer(&rig.server, QUERY)?;
-    for (name, is_busy) in [("clone", false), ("clone_after_load", true)] {
+    measure(bench, &rig, "clone", figures)
+}
+
+/// Measures a running deployment with pgbench's tables. The figures begin with `name`.
+pub fn measure(bench: &Bench<'_>, rig: &Rig, name: &str, figures: &mut Figures) -> Result<()> {
+    for (name, is_busy) in [(name, false), (&format!("{name}_after_load"), true)] {
         let mut rounds = Vec::new();
         for _ in 0..bench.options.rounds {
             if is_busy {
                 pgbench(&rig.server, CLIENTS, bench.options.seconds)?;
             }
-            rounds.push(measure(&rig)?);
+            rounds.push(clone_once(rig)?);
         }
         let middle = |figure: fn(&Round) -> f64| median(rounds.iter().map(figure).collect());
         figures.report(
@@ -53,7 +58,7 @@ struct Round {
     growth_percent: f64,
 }
 
-fn measure(rig: &Rig) -> Result<Round> {
+fn clone_once(rig: &Rig) -> Result<Round> {
     let server = Server {
         pgdata: rig.server.pgdata.with_file_name("clone"),
         log: rig.server.log.with_file_name("clone.log"),

@@ -1,5 +1,5 @@
 //! A node loses its directory: the time until six members vote again, the rate at which its pages are copied, and the commits
-//! beside the copy. Then the throughput with one dead and one slow node.
+//! beside the copy.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,40 +11,44 @@ use deployment::NodeProcess;
 use super::figure::{Figures, median, quantile};
 use super::import::cluster_to_import;
 use super::kernel::bytes_below;
-use super::psql::{latencies_ms, number, pgbench, pgbench_command, psql};
+use super::psql::{latencies_ms, number, pgbench_command, psql};
 use super::setup::{Bench, Rig, copy_tree};
 use crate::report;
 
 const CLIENTS: u32 = 4;
 const POLL: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_hours(1);
-const SLOW: &str = "--test-append-delay-ms=50";
 const UNHEALED: &str = "SELECT count(*) FROM quorum.healing";
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let mut rig = cluster_to_import(bench)?;
     rig.server.start()?;
     psql(&rig.server, "CREATE EXTENSION pg_quorum")?;
+    measure(bench, &mut rig, "heal", figures)
+}
+
+/// Measures a running deployment with pgbench's tables and the extension. The figures begin with `name`.
+pub fn measure(bench: &Bench<'_>, rig: &mut Rig, name: &str, figures: &mut Figures) -> Result<()> {
     let (mut normal, mut beside) = (Vec::new(), Vec::new());
     let mut rounds = Vec::new();
     for round in 1..=bench.options.rounds {
         for _ in 0..bench.options.seconds {
-            normal.extend(commits_of_a_second(&rig)?);
+            normal.extend(commits_of_a_second(rig)?);
         }
         let old = psql(
             &rig.server,
             "SELECT segment FROM quorum.segments WHERE node = 'az1-1'",
         )?;
-        kill_node(&mut rig, 0)?;
+        rig.kill_node(0)?;
         let data = rig.nodes[0].data();
-        let disk_rate = local_copy_rate(&rig, &data)?;
+        let disk_rate = local_copy_rate(rig, &data)?;
         std::fs::remove_dir_all(&data)?;
-        start_node(bench, &mut rig, 0, &[])?;
+        rig.start_node(0, &[])?;
         let ([votes, healed], (megabytes, copying)) = std::thread::scope(|scope| {
-            let watcher = scope.spawn(|| seconds_to_heal(&rig, old.trim()));
+            let watcher = scope.spawn(|| seconds_to_heal(rig, old.trim()));
             let copy = scope.spawn(|| watch_copy(&rig.nodes[0]));
             while !copy.is_finished() {
-                beside.extend(commits_of_a_second(&rig)?);
+                beside.extend(commits_of_a_second(rig)?);
             }
             let healing = watcher.join().expect("the watcher does not panic")?;
             anyhow::Ok((healing, copy.join().expect("the watcher does not panic")?))
@@ -56,19 +60,14 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     }
     let [votes, rate, disk_rate] =
         std::array::from_fn(|kind| median(rounds.iter().map(|round| round[kind]).collect()));
-    figures.report(
-        &format!("heal_{}_gb_until_six_vote", bench.options.import_gb),
-        votes,
-        "s",
-    )?;
-    figures.compare("heal_copy", rate, disk_rate, "MB/s")?;
+    figures.report(&format!("{name}_until_six_vote"), votes, "s")?;
+    figures.compare(&format!("{name}_copy"), rate, disk_rate, "MB/s")?;
     figures.compare(
-        "heal_commit_p99",
+        &format!("{name}_commit_p99"),
         quantile(&mut beside, 99),
         quantile(&mut normal, 99),
         "ms",
-    )?;
-    degraded(bench, &mut rig, figures)
+    )
 }
 
 fn commits_of_a_second(rig: &Rig) -> Result<Vec<f64>> {
@@ -140,33 +139,5 @@ fn wait_for_zero(rig: &Rig, query: &str) -> Result<()> {
         ensure!(Instant::now() < deadline, "the volume does not heal");
         std::thread::sleep(POLL);
     }
-    Ok(())
-}
-
-fn degraded(bench: &Bench<'_>, rig: &mut Rig, figures: &mut Figures) -> Result<()> {
-    let (mut normal, mut degraded) = (Vec::new(), Vec::new());
-    for _ in 0..bench.options.rounds {
-        normal.push(pgbench(&rig.server, CLIENTS, bench.options.seconds)?.tps);
-        kill_node(rig, 0)?;
-        kill_node(rig, 2)?;
-        start_node(bench, rig, 2, &[SLOW])?;
-        degraded.push(pgbench(&rig.server, CLIENTS, bench.options.seconds)?.tps);
-        kill_node(rig, 2)?;
-        start_node(bench, rig, 0, &[])?;
-        start_node(bench, rig, 2, &[])?;
-        wait_for_zero(rig, UNHEALED)?;
-    }
-    figures.compare("one_dead_one_slow", median(degraded), median(normal), "tps")
-}
-
-fn kill_node(rig: &mut Rig, index: usize) -> Result<()> {
-    rig.processes[index].kill()?;
-    rig.processes[index].wait()?;
-    Ok(())
-}
-
-fn start_node(bench: &Bench<'_>, rig: &mut Rig, index: usize, flags: &[&str]) -> Result<()> {
-    let flags = flags.iter().map(ToString::to_string).collect();
-    rig.processes[index] = rig.nodes[index].start(&bench.binaries, &bench.account, &flags)?;
     Ok(())
 }

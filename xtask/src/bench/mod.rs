@@ -10,6 +10,7 @@ mod cached;
 mod clone;
 mod commit;
 mod comparison;
+mod degraded;
 mod delay;
 mod facts;
 mod failover;
@@ -20,6 +21,7 @@ mod import;
 mod ingest;
 mod kernel;
 mod lag;
+mod large_volume;
 mod peers;
 mod pointread;
 mod processor_time;
@@ -120,6 +122,12 @@ pub struct BenchOptions {
     /// Run the benchmark steady for this many minutes.
     #[arg(long, default_value_t = 3)]
     steady_minutes: u32,
+    /// Run the benchmark degraded for this many minutes.
+    #[arg(long, default_value_t = 5)]
+    degraded_minutes: u32,
+    /// Make a volume of this size in the benchmark large-volume, in GB.
+    #[arg(long, default_value_t = 50)]
+    large_gb: u32,
     /// Keep the clusters in this directory in the benchmarks commit-tmpfs and where.
     #[arg(long, value_name = "DIR", default_value = "/dev/shm")]
     tmpfs: PathBuf,
@@ -137,7 +145,7 @@ type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 const QUICK: usize = 3;
 const USUAL: usize = 9;
 
-const BENCHMARKS: [(&str, Benchmark); 35] = [
+const BENCHMARKS: [(&str, Benchmark); 37] = [
     ("commit", commit::run),
     ("commit-tmpfs", commit::on_tmpfs),
     ("where", processor_time::of_a_transaction),
@@ -163,8 +171,10 @@ const BENCHMARKS: [(&str, Benchmark); 35] = [
     ("restart", restart::run),
     ("import", import::run),
     ("heal", heal::run),
+    ("degraded", degraded::run),
     ("idle-volumes", idle_volumes::run),
     ("clone", clone::run),
+    ("large-volume", large_volume::run),
     ("archive", archive::run),
     ("archive-outage", archive::outage),
     ("restore", restore::run),

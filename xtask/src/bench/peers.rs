@@ -12,7 +12,7 @@ use super::setup::{Bench, Rig};
 
 const COPIES: u16 = 6;
 /// Each peer has a port for its server, followed by one for each copy. They come after the ports of other benchmarks.
-const FIRST_PORT: u16 = 16;
+pub const FIRST_PORT: u16 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Peer {

@@ -143,6 +143,21 @@ impl Rig {
         Ok(copy)
     }
 
+    /// Kills a node that has a process of its own.
+    pub fn kill_node(&mut self, index: usize) -> Result<()> {
+        self.processes[index].kill()?;
+        self.processes[index].wait()?;
+        Ok(())
+    }
+
+    /// Starts a node that was killed.
+    pub fn start_node(&mut self, index: usize, flags: &[&str]) -> Result<()> {
+        let flags = flags.iter().map(ToString::to_string).collect();
+        self.processes[index] =
+            self.nodes[index].start(&self.server.binaries, &self.server.account, &flags)?;
+        Ok(())
+    }
+
     /// Returns the directory that contains all files of the rig.
     pub fn root(&self) -> &Path {
         &self.layout.root

@@ -12,7 +12,8 @@ use super::kernel::require_free;
 use super::peers::{Conditions, Peer};
 use super::psql::{psql, script};
 use super::setup::Bench;
-use super::start::seconds_to_answer;
+use super::start::{last_line, seconds_to_answer};
+use crate::report;
 
 const CLIENTS: u32 = 8;
 /// Rows of pgbench's largest table, and of sysbench's, for each unit of scale.
@@ -92,7 +93,9 @@ pub fn restart_after_copy(bench: &Bench<'_>, figures: &mut Figures) -> Result<()
         let rig = peers[index].start(bench, Conditions::default())?;
         load(bench, &rig.server)?;
         rig.server.kill_everything()?;
-        seconds_to_answer(&rig.server, "TABLE loaded LIMIT 1")
+        let seconds = seconds_to_answer(&rig.server, "TABLE loaded LIMIT 1")?;
+        report::detail(&last_line(&rig.server, "attached to volume")?);
+        Ok(seconds)
     })
     .map(drop)
 }
