@@ -21,6 +21,23 @@ const EXPECTED: [&str; 9] = [
     "writers fenced",
 ];
 
+/// How much of a failed run's log to show.
+const LAST_LINES: usize = 100;
+
+fn is_traced() -> bool {
+    std::env::var_os("PG_QUORUM_TEST_TRACE").is_some()
+}
+
+fn shorten(messages: &str) -> String {
+    let lines = Vec::from_iter(messages.lines());
+    let left_out = if is_traced() {
+        0
+    } else {
+        lines.len().saturating_sub(LAST_LINES)
+    };
+    lines[left_out..].join("\n")
+}
+
 fn program(seed: u64) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate_nodes"));
     command.arg(seed.to_string());
@@ -44,22 +61,22 @@ fn run(program: &mut Command) -> (Option<(u64, Counts)>, String) {
 fn with_any_seed_nothing_acknowledged_is_lost_and_the_volume_heals() {
     let runs = for_each_seed("sim", seeds(1000, 10_000), |seed| match run(&mut program(seed)) {
         (Some((_, counts)), messages) => {
-            print!("{messages}");
+            if is_traced() {
+                print!("{messages}");
+            }
             counts
         }
-        (None, messages) => violation("simulate_nodes", messages),
+        (None, messages) => violation("simulate_nodes", shorten(&messages)),
     });
     report_counts(&runs, &EXPECTED);
 }
 
 #[test]
-fn a_seed_determines_every_switch_of_threads_and_every_byte_sent_with_and_without_a_log() {
+fn a_seed_determines_every_switch_of_threads_and_every_byte_sent() {
     for seed in 1..=10 {
-        let [silent, logged] = ["off", "info"].map(|level| {
-            let (outcome, messages) = run(program(seed).env("RUST_LOG", level));
-            outcome.unwrap_or_else(|| panic!("{messages}"))
-        });
-        assert_eq!(silent, logged, "seed {seed}");
+        let [first, second] = [(); 2].map(|()| run(&mut program(seed)));
+        assert!(first.0.is_some(), "{}", first.1);
+        assert!(first == second, "seed {seed}");
     }
 }
 

@@ -20,14 +20,12 @@ use std::fmt;
 
 use anyhow::Context;
 use clap::Parser;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::kernel::MachineId;
 
-/// Prints the run's counts as JSON, or the invariant that is violated. `RUST_LOG=info` also prints each fault, and the logs of all
-/// processes.
+/// Prints the run's counts as JSON. Standard error gets each fault, the logs of all processes, and the invariant that is violated.
 #[derive(Parser)]
 struct Arguments {
     seed: u64,
@@ -41,9 +39,8 @@ fn main() -> anyhow::Result<()> {
     kernel::isolate().context("cannot make a user namespace and a mount namespace")?;
     kernel::start(arguments.seed);
     std::panic::set_hook(Box::new(|panic| ledger::fail("no panic", panic)));
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
+    // There is no way to turn the log off: without its use of memory and clocks, a seed would give another run.
     tracing_subscriber::fmt()
-        .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_timer(TimeAndPlace)
         .with_target(false)
