@@ -92,15 +92,14 @@ impl Tables {
                 state.remove(&name);
             }
             4 | 5 => {
-                // If the transaction has created a table's file, stock PostgreSQL (15.18) truncates the table in place,
-                // and its indexes as well, although their files are older. After a rollback, the indexes are empty
-                // (`ExecuteTruncateGuts`).
-                let empty = if moved.contains(&name) {
-                    "DELETE FROM"
+                // A move gives the table a new file, but not its indexes. So in stock PostgreSQL (15.20), a rollback
+                // leaves them wrong: see `findings/rollback-of-set-tablespace-corrupts-indexes.sh`.
+                if moved.contains(&name) {
+                    sql(format!("REINDEX TABLE {name}"));
+                    sql(format!("DELETE FROM {name}"));
                 } else {
-                    "TRUNCATE"
-                };
-                sql(format!("{empty} {name}"));
+                    sql(format!("TRUNCATE {name}"));
+                }
                 sql(format!("INSERT INTO {name} {}", some_rows(rows)));
                 table.rows = rows;
             }
