@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use types::ComputeId;
+use types::{ComputeId, Epoch};
 
 use super::outlooks::Witness;
 use super::{Claim, Outlooks, ServerReport};
@@ -39,6 +39,8 @@ pub struct Candidate {
     compute: ComputeId,
     expects_writer: bool,
     vacant_since: Option<Monotonic>,
+    /// The latest epoch if its owner has stopped cleanly, and when this replica first heard of that.
+    stopped: Option<(Epoch, Monotonic)>,
     ordered_until: Option<Monotonic>,
     claimed_since: Option<Monotonic>,
 }
@@ -50,6 +52,7 @@ impl Candidate {
             compute,
             expects_writer,
             vacant_since: None,
+            stopped: None,
             ordered_until: None,
             claimed_since: None,
         }
@@ -88,6 +91,14 @@ impl Candidate {
                 && witness.in_contact_since.until(witness.asked_at) >= SETTLING
         });
         self.vacant_since = is_vacant.then(|| self.vacant_since.unwrap_or(now));
+        // A segment may have missed the stop, or the start after it.
+        let owners = outlooks
+            .fresh(now)
+            .map(|witness| (witness.outlook.promised, witness.outlook.is_owner_stopped));
+        if let Some((epoch, is_stopped)) = owners.max() {
+            let known = self.stopped.filter(|(stopped, _)| *stopped == epoch);
+            self.stopped = is_stopped.then(|| known.unwrap_or((epoch, now)));
+        }
         // A single segment may have received an order that was given up long ago.
         if outlooks.is_read_quorum(now, |witness| witness.outlook.successor == Some(self.compute)) {
             self.order(now);
@@ -131,21 +142,17 @@ impl Candidate {
         let Some(own) = own.filter(|own| own.priority > 0) else {
             return false;
         };
-        // A segment may have missed the stop, or the start after it.
-        let owners = outlooks
-            .fresh(now)
-            .map(|witness| (witness.outlook.promised, witness.outlook.is_owner_stopped));
-        let is_stopped = owners.max().is_some_and(|(_, is_stopped)| is_stopped);
-        let grace = match (is_stopped, self.expects_writer) {
-            (false, _) => Duration::ZERO,
-            (true, true) => RESTART_GRACE,
+        let first_turn = match self.stopped {
+            None => vacant_since,
+            // The grace runs during the settling. Otherwise a break in contact would cost a replica its turn seconds later.
+            Some((_, heard_at)) if self.expects_writer => vacant_since.max(heard_at.after(RESTART_GRACE)),
             // This replica was started to read a volume whose writer is stopped on purpose.
-            (true, false) => return false,
+            Some(_) => return false,
         };
         let rank = |server: &ServerReport| (server.priority, server.read_point, server.compute);
         let higher = servers
             .iter()
             .filter(|server| server.is_replica() && rank(server) > rank(own));
-        vacant_since.until(now) >= grace + higher.map(|_| TURN).sum()
+        now >= first_turn.after(higher.map(|_| TURN).sum())
     }
 }

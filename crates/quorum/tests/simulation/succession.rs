@@ -101,6 +101,8 @@ struct World {
     cuts: BTreeSet<(usize, usize)>,
     longest_delay: usize,
     latest_epoch: Epoch,
+    /// The epoch whose writer has stopped cleanly. Real nodes hear of that in the Append stream, which is not simulated here.
+    stopped_epoch: Option<Epoch>,
     /// The replicas that have decided to take the volume, and when.
     takers: Vec<(usize, usize)>,
 }
@@ -153,6 +155,7 @@ impl World {
             cuts: BTreeSet::new(),
             longest_delay: 20,
             latest_epoch: Epoch::NONE,
+            stopped_epoch: None,
             takers: Vec::new(),
         };
         world.take(0);
@@ -215,7 +218,9 @@ impl World {
             Call::Request(announcement, asked_at) => {
                 let outlook =
                     self.nodes[node].announce(&context(node, epoch), announcement, true, clock(now));
-                (arrival, Call::Reply(outlook.expect("a member"), asked_at))
+                let mut outlook = outlook.expect("a member");
+                outlook.is_owner_stopped = self.stopped_epoch == Some(outlook.promised);
+                (arrival, Call::Reply(outlook, asked_at))
             }
             Call::Reply(outlook, asked_at) => {
                 server
@@ -306,6 +311,22 @@ impl World {
         self.servers[index] = Server::replica(&self.servers[index].report, self.now + duration);
     }
 
+    /// Stops the writer cleanly, for good.
+    fn stop_writer(&mut self) {
+        let index = self.writer().expect("a writer");
+        for (node, machine) in self.nodes.iter_mut().enumerate() {
+            let farewell = Announcement {
+                report: self.servers[index].report.clone(),
+                lease: Duration::ZERO,
+            };
+            let outlook =
+                machine.announce(&context(node, self.latest_epoch), farewell, true, clock(self.now));
+            assert!(outlook.expect("a member").lease_remaining.is_zero());
+        }
+        self.stopped_epoch = Some(self.latest_epoch);
+        self.kill(index, 100_000);
+    }
+
     fn order(&mut self, index: usize) {
         for (node, machine) in self.nodes.iter_mut().enumerate() {
             let ordered =
@@ -374,6 +395,26 @@ fn succession_goes_by_priority_then_read_point_and_never_to_priority_0() {
     world.order(4);
     world.run(3000);
     assert_eq!(world.writer(), Some(4));
+}
+
+#[test]
+fn a_break_in_contact_around_a_clean_stop_does_not_cost_a_replica_its_turn() {
+    for stop_at in [0, 500, 2500, 3000] {
+        let mut world = World::new(1, &[(1, 0), (1, 0), (9, 0)]);
+        for moment in (0..stop_at + 4500).step_by(500) {
+            if moment == stop_at {
+                world.stop_writer();
+            }
+            world.cuts.clear();
+            if (1000..2500).contains(&moment) {
+                world.cuts.extend((0..NODES).map(|node| (2, node)));
+            }
+            world.run(500);
+        }
+        assert_eq!(world.takers, [], "the writer may still restart");
+        world.run(4000);
+        assert_eq!((world.writer(), world.takers.len()), (Some(2), 1), "{stop_at}");
+    }
 }
 
 #[test]
