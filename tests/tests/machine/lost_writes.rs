@@ -326,10 +326,12 @@ fn a_server_hears_of_lost_writes_after_a_checkpoint_and_believes_its_files_no_mo
         "CREATE TABLE t TABLESPACE thin AS SELECT g AS id, 0 AS v, repeat('x', 500) AS x FROM generate_series(1, 20000) g; \
          UPDATE t SET v = 1",
     );
-    // Files that are new are synced once.
-    for statement in ["VACUUM t", "CHECKPOINT"] {
-        sql::execute(&mut client, statement);
-    }
+    sql::execute(&mut client, "VACUUM t");
+    // Files that are new are synced once. After a CHECKPOINT, the server would look for lost writes up to a second later,
+    // which may be in the middle of the next updates.
+    cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    cluster.start_server();
+    let mut client = cluster.connect();
     let mut trim = as_root("fstrim").expect("root");
     capture(trim.arg(disk.path())).expect("fstrim");
     pool.fill();
