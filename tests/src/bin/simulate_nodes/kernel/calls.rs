@@ -28,7 +28,7 @@ const READING: Duration = Duration::from_nanos(20);
 macro_rules! replace {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty $body:block)*) => {$(
         #[unsafe(no_mangle)]
-        #[allow(unused_unsafe, clippy::redundant_closure_call)]
+        #[allow(unused_unsafe, clippy::redundant_closure_call, reason = "only some bodies are unsafe, or use `?`")]
         unsafe extern "C" fn $name($($argument: $type),*) -> $result {
             static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
             // SAFETY: see the module.
