@@ -9,6 +9,7 @@ use deployment::{NodeProcess, Server, Settings, ShutdownMode, capture};
 
 use super::figure::{Figures, median};
 use super::import::cluster_to_import;
+use super::positions::wait_until_applied;
 use super::psql::pgbench;
 use super::setup::{Bench, Rig};
 use super::start::seconds_to_answer;
@@ -24,6 +25,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
 
 /// Measures a running deployment with pgbench's tables. The figures begin with `name`.
 pub fn measure(bench: &Bench<'_>, rig: &Rig, name: &str, figures: &mut Figures) -> Result<()> {
+    wait_until_applied(rig)?;
     for (name, is_busy) in [(name, false), (&format!("{name}_after_load"), true)] {
         let mut rounds = Vec::new();
         for _ in 0..bench.options.rounds {

@@ -1,5 +1,4 @@
 //! The benchmarks `clone` and `heal` on a large volume. Its pages are mostly empty, so that six copies fit on one small disk.
-//! They directly follow the load, so even the first clone is not of a volume at rest.
 
 use anyhow::Result;
 

@@ -24,6 +24,7 @@ mod lag;
 mod large_volume;
 mod peers;
 mod pointread;
+mod positions;
 mod processor_time;
 mod psql;
 mod recording;

@@ -4,14 +4,15 @@
 //! table keeps its size. The log is left out, because its size is a setting.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use deployment::{ShutdownMode, capture};
+use anyhow::Result;
+use deployment::ShutdownMode;
 
 use super::figure::Figures;
 use super::kernel::{first_number, require_free};
-use super::psql::{number, psql};
+use super::positions::wait_until_applied;
+use super::psql::psql;
 use super::setup::{Bench, Rig};
 use crate::report;
 
@@ -21,7 +22,6 @@ const ROWS_PER_PAGE: u32 = 6;
 const PAGES_PER_MB: u32 = 128;
 /// Peak disk space for each byte of the table: the server, and six nodes.
 const DISK_SHARE: f64 = 16.0;
-const PATIENCE: Duration = Duration::from_secs(1800);
 /// A store whose size has not changed for this long has ended its compaction.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
@@ -82,28 +82,5 @@ fn settled_megabytes(rig: &Rig) -> Result<f64> {
         }
         before = size;
         std::thread::sleep(SETTLED_AFTER);
-    }
-}
-
-/// Waits until the first node has made pages of everything that is written.
-fn wait_until_applied(rig: &Rig) -> Result<()> {
-    let written = number(&rig.server, "SELECT pg_current_wal_flush_lsn() - '0/0'")?;
-    let mut status = rig.server.account.command(rig.server.binaries.quorumctl());
-    status.args(["--nodes", &rig.nodes[0].address(), "--json", "node", "status"]);
-    let begun = Instant::now();
-    loop {
-        let nodes: serde_json::Value = serde_json::from_str(&capture(&mut status)?)?;
-        if nodes[0]["applied_lsn"]
-            .as_f64()
-            .context("the status has no applied_lsn")?
-            >= written
-        {
-            return Ok(());
-        }
-        ensure!(
-            begun.elapsed() < PATIENCE,
-            "the node does not turn its log into pages"
-        );
-        std::thread::sleep(Duration::from_secs(1));
     }
 }

@@ -3,15 +3,14 @@
 use std::time::Instant;
 
 use anyhow::Result;
-use deployment::{Certificates, Server, capture};
-use serde::Deserialize;
 
 use super::comparison::lineup;
 use super::figure::{Figures, Plot, quantile};
 use super::kernel::proc_number;
 use super::peers::{Conditions, Peer};
+use super::positions::lag_mb;
 use super::psql::{fill, latencies_ms, number, pgbench_command};
-use super::setup::{Bench, Rig};
+use super::setup::Bench;
 
 const CLIENTS: u32 = 8;
 const SLICE_SECONDS: u32 = 10;
@@ -46,16 +45,18 @@ fn endure(bench: &Bench<'_>, peer: Peer, figures: &mut Figures) -> Result<f64> {
         ))
     };
     let (before, started) = (written()?, Instant::now());
-    let (mut throughput, mut memory, mut lag, mut latencies) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let [mut throughput, mut memory, mut lag, mut tails] = [const { Vec::new() }; 4];
+    let mut latencies = Vec::new();
     for _ in 0..bench.options.steady_minutes * 60 / SLICE_SECONDS {
-        let slice = latencies_ms(
+        let mut slice = latencies_ms(
             server,
             &mut pgbench_command(server, CLIENTS, SLICE_SECONDS),
             rig.root(),
         )?;
         let at = started.elapsed().as_secs_f64().round();
         throughput.push((at, slice.len() as f64 / f64::from(SLICE_SECONDS)));
+        // Unlike the ratio of the whole run, these do not include the drift of the machine's speed.
+        tails.push((at, quantile(&mut slice, 99) / quantile(&mut slice, 50)));
         memory.push((at, proc_number(nodes, "status", "VmRSS:")? / 1000.0));
         // This build's tool may not speak to the baseline's nodes.
         if peer == Peer::Quorum {
@@ -66,6 +67,7 @@ fn endure(bench: &Bench<'_>, peer: Peer, figures: &mut Figures) -> Result<f64> {
     let after = written()?;
     for (title, y, points) in [
         ("Steady load: throughput", "transactions/s", &throughput),
+        ("Steady load: p99 against p50", "ratio", &tails),
         ("Steady load: memory of six nodes", "MB", &memory),
         ("Steady load: log that is not indexed", "MB", &lag),
     ] {
@@ -89,25 +91,4 @@ fn endure(bench: &Bench<'_>, peer: Peer, figures: &mut Figures) -> Result<f64> {
         "MB",
     )?;
     Ok(proc_number(nodes, "status", "VmHWM:")? / 1000.0)
-}
-
-/// Returns how far the slowest index is behind its log.
-fn lag_mb(rig: &Rig) -> Result<f64> {
-    #[derive(Deserialize)]
-    struct Positions {
-        scl: f64,
-        indexed_lsn: f64,
-    }
-    let Server {
-        account, binaries, ..
-    } = &rig.server;
-    let nodes: Vec<String> = rig.nodes.iter().map(|node| node.address()).collect();
-    let mut command = account.command(binaries.quorumctl());
-    command.args(Certificates::make(&rig.layout.pki(), binaries, account)?.tool_flags());
-    command.args(["--json", "--nodes", &nodes.join(","), "node", "status"]);
-    let segments: Vec<Positions> = serde_json::from_str(&capture(&mut command)?)?;
-    Ok(segments
-        .iter()
-        .map(|it| (it.scl - it.indexed_lsn) / 1e6)
-        .fold(0.0, f64::max))
 }
