@@ -377,7 +377,10 @@ fn a_wait_for_a_page_ends_at_the_statement_timeout() {
         "{error}"
     );
     assert!(waited < Duration::from_secs(10), "cancelled after {waited:?}");
-    assert_eq!(sql::value(&mut observer, &shown), "Client/ClientRead");
+    // The client has the error before its backend has aborted the transaction.
+    wait_for("the session to be idle", Duration::from_secs(10), || {
+        sql::value(&mut observer, &shown) == "Client/ClientRead"
+    });
     sql::execute(&mut client, "RESET statement_timeout");
     assert_every_page_is_counted_once(&mut client);
     assert_eq!(sql::value(&mut client, "SELECT sum(a) FROM t"), "200010000");
