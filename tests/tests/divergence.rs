@@ -11,8 +11,10 @@ use std::time::Duration;
 use pg_quorum_tests::checks::check_everything;
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::ledger::Ledger;
-use pg_quorum_tests::{is_full, sql};
+use pg_quorum_tests::{is_full, sql, wait_for};
 use postgres::{Client, NoTls};
+
+const POSITION: &str = "SELECT pg_current_wal_insert_lsn()";
 
 /// Starts sessions that write WAL without a commit to wait for, until their server dies. They make the tails grow where
 /// commits do not. Each writes less than the amount at which a session is held back, and stays open.
@@ -43,10 +45,18 @@ fn tails_that_diverge_are_cut_and_nothing_acknowledged_is_in_them() {
     };
     let mut cluster = Cluster::start_with("divergence", plan);
     let mut ledger = Ledger::prepare(&cluster.server, 2);
+    sql::execute(&mut cluster.connect(), "CREATE EXTENSION IF NOT EXISTS pg_quorum");
+    let is_beyond = |node: &str, lsn: &str| {
+        format!("SELECT count(*) FROM quorum.segments WHERE node = '{node}' AND scl > '{lsn}'")
+    };
     let rounds = if is_full() { 20 } else { 4 };
     for round in 0..rounds {
         let load = ledger.start(&cluster.server, 8);
         load.wait_for_progress(300, Duration::from_secs(60));
+        let mut observer = cluster.connect();
+        // Reads the catalogs while the nodes answer.
+        let position = sql::value(&mut observer, POSITION);
+        sql::value(&mut observer, &is_beyond("", &position));
         let writer = write_without_committing(&cluster);
         std::thread::sleep(Duration::from_millis(300));
         // Pauses all nodes but one, at different moments. Another one is ahead in each round. With three paused,
@@ -57,7 +67,10 @@ fn tails_that_diverge_are_cut_and_nothing_acknowledged_is_in_them() {
             cluster.pause_node(*other);
             std::thread::sleep(Duration::from_millis(30));
         }
-        std::thread::sleep(Duration::from_millis(500));
+        let has_tail = is_beyond(&cluster.nodes[ahead].name, &sql::value(&mut observer, POSITION));
+        wait_for("one node is ahead", Duration::from_secs(60), || {
+            sql::value(&mut observer, &has_tail) == "1"
+        });
         cluster.burn_compute();
         writer.join().expect("the sessions that write without committing");
         for other in &others {

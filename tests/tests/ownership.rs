@@ -17,6 +17,15 @@ use quorum::segment::PromiseRequest;
 use types::{ComputeId, Epoch, Owner};
 use uuid::Uuid;
 
+/// With the usual lease, a stall of a second lets a rival take the volume.
+fn start_with_long_lease(name: &str) -> Cluster {
+    let plan = Plan {
+        settings: Settings::default().with("pg_quorum.lease", "5s"),
+        ..Plan::default()
+    };
+    Cluster::start_with(name, plan)
+}
+
 #[test]
 fn the_segments_are_shown_as_soon_as_the_server_accepts_connections() {
     let cluster = Cluster::start("shown-segments");
@@ -29,7 +38,7 @@ fn the_segments_are_shown_as_soon_as_the_server_accepts_connections() {
 
 #[test]
 fn a_second_server_is_refused_while_the_first_one_lives() {
-    let mut cluster = Cluster::start("second-server");
+    let mut cluster = start_with_long_lease("second-server");
     sql::execute(
         &mut cluster.connect(),
         "CREATE TABLE t (a int); INSERT INTO t VALUES (1)",
@@ -51,7 +60,7 @@ fn a_second_server_is_refused_while_the_first_one_lives() {
 /// changed.
 #[test]
 fn a_copy_of_a_data_directory_neither_takes_the_volume_nor_believes_its_files() {
-    let cluster = Cluster::start("copied");
+    let cluster = start_with_long_lease("copied");
     let mut client = cluster.connect();
     sql::execute(&mut client, "CREATE TABLE t (a int); INSERT INTO t VALUES (1)");
     let copy = Server {

@@ -143,6 +143,8 @@ fn reads_end_some_time_after_the_quorum_and_come_back_with_it() {
     };
     let mut cluster = Cluster::start_with("stale-reads", plan);
     let mut reader = cluster.connect();
+    // The timeout counts from the quorum's last answer, and this commit needs one.
+    let since = Instant::now();
     sql::execute(&mut reader, "CREATE TABLE t AS SELECT 7 AS a");
     let mut in_transaction = cluster.connect();
     sql::execute(&mut in_transaction, "BEGIN; DECLARE c CURSOR FOR SELECT a FROM t");
@@ -152,7 +154,6 @@ fn reads_end_some_time_after_the_quorum_and_come_back_with_it() {
         let error = error.as_db_error().expect("the server answers");
         Some((error.code().code().to_owned(), error.message().to_owned()))
     };
-    let since = Instant::now();
     wait_for("reads end", Duration::from_secs(30), || {
         refusal(&mut reader, "SELECT a FROM t").is_some()
     });
@@ -366,7 +367,10 @@ fn a_session_that_can_still_abort_ends_when_it_is_told() {
             std::thread::spawn(move || session.batch_execute(&statement).expect_err("it is ended"))
         })
         .collect();
-    waits_for(&mut observer, "object", "2"); // one has run out of time
+    wait_for("one has run out of time", Duration::from_secs(30), || {
+        others[0].is_finished()
+    });
+    waits_for(&mut observer, "object", "2");
     sql::execute(&mut observer, &format!("SELECT pg_cancel_backend({})", pids[1]));
     sql::execute(
         &mut observer,

@@ -98,11 +98,18 @@ fn a_wait_for_pages_that_never_come_is_cancelled_at_once() {
     // Makes the catalogs and the plan local again.
     sql::value(&mut client, "SELECT count(*) FROM t WHERE a < 0 AND b < 0");
     sql::value(&mut client, "SELECT quorum.drop_cache('t')");
+    let mut observer = cluster.connect();
+    let waits =
+        format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {pid} AND wait_event = 'DataFileRead'");
+    sql::value(&mut observer, &waits); // its catalogs
     for node in 0..cluster.nodes.len() {
         cluster.pause_node(node);
     }
     let (error, took) = std::thread::scope(|scope| {
         let query = scope.spawn(|| client.simple_query(WHOLE).expect_err("cancelled"));
+        wait_for("the query waits for a page", Duration::from_secs(30), || {
+            sql::value(&mut observer, &waits) == "1"
+        });
         std::thread::sleep(Duration::from_millis(500));
         let since = Instant::now();
         sql::cancel(pid);

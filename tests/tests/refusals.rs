@@ -38,6 +38,7 @@ fn fewer_than_four_nodes_are_named_and_the_start_is_refused() {
     let said = cluster.refused_start();
     assert_says(&said, &["FATAL", &cluster.nodes[0].address(), "four"]);
     cluster.start_node(1);
+    configure(&cluster, "pg_quorum.attach_timeout", "60s");
     cluster.start_server();
     assert_eq!(sql::value(&mut cluster.connect(), "SELECT a FROM t"), "1");
 }
@@ -56,6 +57,7 @@ fn an_address_that_is_no_node_is_named() {
     // A first import needs all six.
     assert_says(&said, &["FATAL", &stranger]);
     configure(&cluster, "pg_quorum.nodes", &cluster.addresses().join(","));
+    configure(&cluster, "pg_quorum.attach_timeout", "60s");
     cluster.start_server();
 }
 

@@ -375,7 +375,7 @@ fn a_fast_stop_ends_while_replication_connections_run_sql() {
 /// nothing would start the server again.
 #[test]
 fn a_crash_restart_waits_for_its_nodes_and_only_a_stop_ends_it() {
-    let settings = Settings::default().with("pg_quorum.attach_timeout", "1s");
+    let settings = Settings::default().with("pg_quorum.attach_timeout", "3s");
     let plan = Plan {
         settings,
         ..Plan::default()
@@ -385,12 +385,12 @@ fn a_crash_restart_waits_for_its_nodes_and_only_a_stop_ends_it() {
     let postmaster = cluster.server.postmaster().expect("the server runs");
     let crash = |cluster: &mut Cluster| {
         (0..6).for_each(|index| cluster.kill_node(index));
-        kill(cluster.link_worker(), Signal::KILL);
         let log = cluster.server_log();
+        kill(cluster.link_worker(), Signal::KILL);
         wait_for("the server waits for its nodes", Duration::from_secs(60), || {
             cluster.server_log()[log.len()..].contains("waiting for storage nodes")
         });
-        std::thread::sleep(Duration::from_secs(4));
+        std::thread::sleep(Duration::from_secs(6));
         assert_eq!(cluster.server.postmaster(), Some(postmaster));
     };
     crash(&mut cluster);

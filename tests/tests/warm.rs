@@ -184,11 +184,13 @@ fn what_is_not_read_between_two_crashes_is_not_believed_for_it() {
     change(&mut client, "a", "before the first crash");
     change(&mut client, "b", "before the first crash");
     let a = look(&mut client, "a");
+    wait_until_all_is_durable(&mut client);
     crash(&cluster);
     let mut client = cluster.connect();
     change(&mut client, "b", "before the second crash");
     change(&mut client, "c", "before the second crash");
     let (b, c) = (look(&mut client, "b"), look(&mut client, "c"));
+    wait_until_all_is_durable(&mut client);
     crash(&cluster);
     let mut client = cluster.connect();
     assert!(kept_at_start(&cluster).0 > 2000);

@@ -25,7 +25,8 @@ fn a_full_disk_under_the_cache_makes_it_smaller_and_loses_nothing() {
     );
     sql::execute(
         &mut client,
-        "CREATE TABLE t (a int PRIMARY KEY USING INDEX TABLESPACE small, b text) TABLESPACE small; CHECKPOINT",
+        "CREATE TABLE t (a int PRIMARY KEY USING INDEX TABLESPACE small, b text) \
+         WITH (autovacuum_enabled = off) TABLESPACE small; CHECKPOINT",
     );
     assert_eq!(eviction::cache(&mut client, "pages_dropped"), 0);
     for first in (1..=60_000).step_by(5000) {

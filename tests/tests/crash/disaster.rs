@@ -47,6 +47,7 @@ impl Disaster {
             Disaster::Checkpointer => kill_one(postmaster, "checkpointer", random),
             Disaster::LinkWorker => kill_one(postmaster, "pg_quorum link", random),
             Disaster::Postmaster => {
+                kill(postmaster, Signal::STOP); // or it may fork after the list was made
                 let children = descendants(postmaster);
                 kill(postmaster, Signal::KILL);
                 for child in children.into_iter().chain([postmaster]) {

@@ -244,9 +244,9 @@ struct RunningSession {
 impl RunningSession {
     fn start(mut actor: Box<dyn Actor>, uri: &str, complaints: &Complaints, seed: u64) -> RunningSession {
         let uri = format!("{uri}?application_name={}", actor.name().replace(' ', "-"));
-        let complaints = Arc::clone(complaints);
+        // The disaster may come before a thread has had the time to connect.
+        let mut session = Session::open(&uri, complaints);
         let thread = std::thread::spawn(move || {
-            let mut session = Session::open(&uri, &complaints);
             let mut random = StdRng::seed_from_u64(seed);
             while !session.is_lost() {
                 actor.work(&mut session, &mut random);

@@ -36,6 +36,7 @@ fn cluster_on_disk(name: &str, settings: &Settings) -> (Cluster, LoopDisk) {
 
 /// Kills the server although the disk with its lock file cannot be read.
 fn kill_server(postmaster: u32) {
+    kill(postmaster, Signal::STOP); // or it may fork after the list was made
     let children = descendants(postmaster);
     for process in std::iter::once(&postmaster).chain(&children) {
         kill(*process, Signal::KILL);
