@@ -8,6 +8,7 @@ use std::time::Duration;
 use deployment::{Server, Settings, ShutdownMode};
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::ledger::Ledger;
+use pg_quorum_tests::members::{member_on, stop_and_compare_pages, wait_until_healed};
 use pg_quorum_tests::ports::free_ports;
 use pg_quorum_tests::{sql, wait_for};
 use postgres::Client;
@@ -209,6 +210,9 @@ fn a_page_that_has_rotted_on_one_node_is_refused_there_and_mended_from_a_peer() 
     cluster.start_node(ROTTEN);
     cluster.wait_until_caught_up();
     let read = |index: usize, key| page(&cluster, index, key).expect("the page");
+    wait_for("the nodes know of the commit", Duration::from_secs(60), || {
+        [0, ROTTEN].into_iter().all(|index| read(index, CLOG) != good[1])
+    });
     for (key, good) in [in_table, CLOG].into_iter().zip(good) {
         let changed = read(0, key);
         assert_ne!(changed, good, "{key}");
@@ -285,6 +289,51 @@ fn a_node_whose_page_store_is_damaged_votes_at_once_and_copies_its_pages_from_an
     assert_eq!(sql::value(&mut cluster.connect(), changed), "1000");
 }
 
+/// The second time, the other nodes have gone on to another WAL segment, and their offers do not reach back to the pages.
+#[test]
+fn a_segment_that_replaces_a_lost_log_keeps_its_pages_if_the_log_continues_them() {
+    let plan = Plan {
+        plain: true,
+        settings: Settings::default().with("autovacuum", "off"),
+        ..Plan::default()
+    };
+    let mut cluster = Cluster::start_with("lost-log", plan);
+    let mut client = cluster.connect();
+    sql::execute(
+        &mut client,
+        "CREATE EXTENSION pg_quorum; \
+         CREATE TABLE t AS SELECT g AS a, repeat('x', 500) AS b FROM generate_series(1, 2000) g",
+    );
+    wait_until_pages_are_made(&cluster, &mut client);
+    for (node, are_kept) in [(1, true), (4, false)] {
+        let old = member_on(&cluster, node).expect("the node has a member");
+        cluster.stop_node(node);
+        for file in files_below(&cluster.nodes[node].segment_dir().join("log")) {
+            fs::remove_file(file).expect("remove a file of the log");
+        }
+        if !are_kept {
+            sql::execute(&mut client, "SELECT pg_switch_wal()");
+        }
+        sql::execute(
+            &mut client,
+            &format!("UPDATE t SET b = '{node}' WHERE a % 10 = 0"),
+        );
+        wait_until_pages_are_made(&cluster, &mut client);
+        cluster.start_node(node);
+        wait_until_healed(&cluster.server, &[old]);
+        let log = fs::read_to_string(cluster.nodes[node].log()).expect("read the node's log");
+        let taken = log
+            .lines()
+            .find(|line| line.contains("a snapshot is now the page store"));
+        assert_eq!(
+            taken.map(|line| line.contains(&old.to_string())),
+            Some(are_kept),
+            "{log}"
+        );
+    }
+    assert!(stop_and_compare_pages(&cluster) > 100);
+}
+
 /// The page with the state of the newest transactions.
 const CLOG: PageKey = PageKey::Slru {
     kind: SlruKind::Clog,
@@ -305,13 +354,16 @@ fn page_of(client: &mut Client, relation: &str, block: u32) -> PageKey {
     PageKey::Relation { rel, block }
 }
 
-/// Waits until all nodes have stored images of everything written so far.
+/// Waits until all nodes that run have stored images of everything written so far.
 fn wait_until_pages_are_made(cluster: &Cluster, client: &mut Client) {
     let written = sql::value(client, "SELECT pg_current_wal_lsn()");
     let written: Lsn = written.parse().expect("an LSN");
     wait_for("the nodes have made pages of it", Duration::from_secs(60), || {
         std::thread::sleep(Duration::from_millis(200));
-        cluster.status().iter().all(|node| node.applied_lsn >= written.0)
+        cluster
+            .status()
+            .iter()
+            .all(|node| node.error.is_some() || node.applied_lsn >= written.0)
     });
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //!  a donor makes a snapshot that this log continues ──► its files ──► opened and indexed as after a restart
 //! ```
+//! A segment that replaces a damaged one on its node begins with that one's files, and needs no donor if this log continues them.
 //! Until then the segment votes but serves no pages, or it continues with what can still be read from the damaged store.
 
 use std::sync::Arc;
@@ -101,7 +102,7 @@ impl Receiver<'_> {
         if let Some(incoming) = block_in_place(|| self.derived.resume_copy())
             && let Err(error) = self.complete(incoming).await
         {
-            tracing::info!(%node, %error, "the copy from before the restart cannot be completed");
+            tracing::info!(%node, %error, "the copy that was already here cannot be used");
         }
         let mut pause = RETRY_PAUSE;
         while self.derived.damage().is_some() {
@@ -169,7 +170,7 @@ impl Receiver<'_> {
             self.derived
                 .finish_copy(incoming, base, self.segment.log().begin())
         })?;
-        tracing::info!(node = %self.segment.settings().node, %donor, %applied, "a peer's snapshot is now the page store");
+        tracing::info!(node = %self.segment.settings().node, %donor, %applied, "a snapshot is now the page store");
         Ok(())
     }
 

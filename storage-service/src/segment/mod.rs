@@ -292,6 +292,11 @@ impl Segment {
         self.state.lock().machine.set_damaged(message);
     }
 
+    /// Whether the segment does not vote because of damage.
+    pub fn is_damaged(&self) -> bool {
+        self.with_machine(|machine| machine.check_undamaged(self.now()).is_err())
+    }
+
     /// Writes and syncs the queued records, and records how far the log reaches. Nothing is accepted afterwards.
     pub fn stop(&self) {
         self.log.stop();

@@ -77,7 +77,8 @@ impl Segment {
             slots: self.needed_by_slots(),
             members: self.needed_by_archive().min(self.needed_by_members()), // last: see `offer_log`
         };
-        if self.log.should_be_shorter(needs.own) {
+        // A damaged segment's successor can keep the pages only if they reach the log that the peers offer.
+        if self.log.should_be_shorter(needs.own) || self.is_damaged() {
             derived.hurry();
         }
         let node = &self.settings.node;

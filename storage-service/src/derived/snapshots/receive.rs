@@ -19,7 +19,7 @@ use types::{Base, Lsn, SegmentId};
 
 use super::{Snapshot, SnapshotListing, remove_directory};
 use crate::derived::content::import::{
-    COPY_PREFIX, io_error, remove_replaced, replace_current, sync_directory,
+    COPY_PREFIX, io_error, make_directory, remove_replaced, replace_current, sync_directory,
 };
 use crate::derived::engine::open_store;
 use crate::derived::{Derived, DerivedError};
@@ -143,6 +143,10 @@ impl Drop for IncomingSnapshot {
     }
 }
 
+fn save_listing(directory: &Path, donor: SegmentId, listing: &SnapshotListing) -> io::Result<()> {
+    RealDisk.replace(&directory.join(LISTING), &serde_json::to_vec(&(donor, listing))?)
+}
+
 /// Checks that `bytes` more leave the last tenth of the disk to the log.
 fn check_room(directory: &Path, bytes: u64) -> io::Result<()> {
     let after = |room: Room| Room {
@@ -173,11 +177,25 @@ impl Derived {
         fs::create_dir_all(&self.root)?;
         // This fails if files of another snapshot are left, which would pass for this one's.
         fs::create_dir(&directory)?;
-        RealDisk.replace(&directory.join(LISTING), &serde_json::to_vec(&(donor, &listing))?)?;
+        save_listing(&directory, donor, &listing)?;
         self.open_copy(donor, listing)
     }
 
-    /// Returns the copy that an earlier run has left, if there is a usable one.
+    /// Fills the new directory `root`, on the same file system, with a copy of these pages whose files have all arrived. They are
+    /// hard links. `donor` is this segment.
+    ///
+    /// # Errors
+    /// There are no pages, they are known to be damaged, or the disk fails. The caller then removes `root`.
+    pub fn link_copy(&self, donor: SegmentId, root: &Path) -> Result<(), DerivedError> {
+        let directory = root.join(INCOMING);
+        make_directory(&directory)?;
+        let (_, listing) = self.listed_snapshot(&directory.join(STORE), uuid::Uuid::new_v4())?;
+        save_listing(&directory, donor, &listing)
+            .map_err(|error| io_error("writing to", &directory, &error))?;
+        sync_directory(root)
+    }
+
+    /// Returns the copy that an earlier run or [`Derived::link_copy`] has left, if there is a usable one.
     pub fn resume_copy(&self) -> Option<IncomingSnapshot> {
         let stored = fs::read(self.root.join(INCOMING).join(LISTING)).ok()?;
         let (donor, listing) = serde_json::from_slice(&stored).ok()?;

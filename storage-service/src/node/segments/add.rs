@@ -9,9 +9,10 @@ use std::time::Duration;
 use quorum::Refusal;
 use quorum::segment::{CreateRequest, SegmentMeta};
 use tokio::task::spawn_blocking;
-use types::SegmentId;
+use types::{SegmentId, VolumeId};
 
-use super::{Entry, ListedSegment, Segments};
+use super::{Condition, Entry, ListedSegment, Segments};
+use crate::derived::remove_directory;
 use crate::node::archiver::DRILL_FILE;
 use crate::node::{NoAnswer, VolumeLabel};
 use crate::segment::Segment;
@@ -53,9 +54,27 @@ impl Segments {
             if is_drill {
                 self.disk().replace(&dir.join(DRILL_FILE), &[])?;
             }
+            self.link_pages_of_damaged(label.volume, &dir.join("derived"));
             let meta = SegmentMeta::formatted(self.config.name.clone(), segment);
             Segment::format(&**self.disk(), dir, &meta)
         })
+    }
+
+    /// Leaves the pages of the volume's segment in `root`, if its log is damaged. They hold only durable records, so they are as good as
+    /// a peer's, and are checked in the same way. A failure only costs the time to copy those.
+    fn link_pages_of_damaged(&self, volume: VolumeId, root: &Path) {
+        for other in self.list() {
+            if other.volume() == Some(volume)
+                && let Condition::Open(open) = &other.condition
+                && open.segment.is_damaged()
+            {
+                let Err(error) = open.derived.link_copy(other.segment, root) else {
+                    return;
+                };
+                tracing::info!(node = %self.config.name, segment = %other.segment, %error, "its pages cannot be kept");
+                remove_directory(root);
+            }
+        }
     }
 
     /// Checks that the node takes a new segment of this size. Blocks.
