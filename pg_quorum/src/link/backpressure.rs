@@ -142,12 +142,23 @@ fn allowance(bytes_per_second: f64, latency: Duration, is_quiet: bool) -> u64 {
     bytes_for(QUEUE_TIME).max(least)
 }
 
+/// Returns the number of all commits so far, and the sum of their waits.
+fn commit_waits(state: &SharedState) -> (u64, Duration) {
+    let counters = &state.counters;
+    (
+        counters.commit_waits.load(Ordering::Relaxed),
+        counters.commit_wait.total(),
+    )
+}
+
 /// The link worker's part of backpressure.
 #[derive(Debug)]
 pub struct Backpressure {
     speed: Speed,
     latency: Latency,
     lateness: Lateness,
+    /// The last value of [`commit_waits`].
+    commit_waits: (u64, Duration),
     quiet: Quiet,
     next_signals: Instant,
 }
@@ -159,6 +170,7 @@ impl Backpressure {
             speed: Speed::new(vdl, now),
             latency: Latency::new(now),
             lateness: Lateness::default(),
+            commit_waits: commit_waits(state),
             quiet: Quiet {
                 commits: state.commit_arrivals.count(),
                 delayed_commits: state.counters.delayed_commits.load(Ordering::Relaxed),
@@ -173,16 +185,25 @@ impl Backpressure {
         self.latency.note(latency);
     }
 
-    /// Notes the latency of a batch for which commits have waited.
-    pub fn note_commits(&mut self, state: &SharedState, latency: Duration, now: Instant) {
+    /// Publishes the lateness of the commits that have ended since the last call. Their sessions have measured the waits, because
+    /// a batch's latency leaves out the time to write and read the load's WAL, and to get a processor.
+    fn note_commits(&mut self, state: &SharedState, now: Instant) {
+        let (commits, waited) = commit_waits(state);
+        let (earlier_commits, earlier_waited) = self.commit_waits;
+        if commits == earlier_commits {
+            return;
+        }
+        self.commit_waits = (commits, waited);
+        let wait = (waited - earlier_waited).div_f64((commits - earlier_commits) as f64);
         let pieces = state.counters.bulk_pieces.load(Ordering::Relaxed);
-        let lateness = self.lateness.of(latency, self.latency.least(), pieces, now);
+        let lateness = self.lateness.of(wait, self.latency.least(), pieces, now);
         shared::add(&state.counters.commit_lateness_us, lateness.as_micros() as u64);
     }
 
-    /// Publishes the allowance, and signals the sessions if the queue is longer.
+    /// Publishes the lateness of commits and the allowance, and signals the sessions if the queue is longer.
     pub fn look(&mut self, state: &SharedState) {
         let now = Instant::now();
+        self.note_commits(state, now);
         if let Some(speed) = self.speed.measure(state.vdl(), now) {
             let delayed_commits = state.counters.delayed_commits.load(Ordering::Relaxed);
             let is_quiet = self

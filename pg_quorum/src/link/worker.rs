@@ -312,7 +312,6 @@ impl Worker {
             if let Some(batch) = self.in_flight.front().filter(|_| sessions > 0) {
                 let latency = now.saturating_duration_since(batch.since);
                 self.commit_delay.on_released(arrivals, sessions, latency, now);
-                self.backpressure.note_commits(self.state, latency, now);
             }
             while let Some(batch) = self.in_flight.front()
                 && batch.end <= vdl

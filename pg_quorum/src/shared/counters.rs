@@ -105,7 +105,7 @@ pub struct Counters {
     /// Misses whose page was already on its way.
     pub misses_in_flight: AtomicU64,
     pub commit_waits: AtomicU64,
-    /// By how much all batches with commits together have taken longer than they may beside a bulk load.
+    /// For how long commits have been late in all. Those that end together count once.
     pub commit_lateness_us: AtomicU64,
     /// How often bulk loads have looked at that.
     pub bulk_pieces: AtomicU64,

@@ -1,4 +1,5 @@
-//! Commit times of single-row transactions while another session loads data, against a server with its own disk.
+//! Commit times of single-row transactions while another session loads data, against the same commits alone, and against a server
+//! with its own disk.
 
 use std::fs;
 use std::path::Path;
@@ -19,6 +20,13 @@ const ROWS: u32 = 9_000_000;
 const INDEXED_ROWS: u32 = 3_000_000;
 /// How long to run the load before the first commit counts.
 const LEAD: Duration = Duration::from_millis(500);
+
+type Statistic = fn(&mut [f64]) -> f64;
+const STATISTICS: [(&str, Statistic); 3] = [
+    ("mean", |latencies| mean(latencies)),
+    ("p50", |latencies| quantile(latencies, 50)),
+    ("p99", |latencies| quantile(latencies, 99)),
+];
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let rigs = [bench.quorum()?, bench.plain()?];
@@ -54,22 +62,19 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     ];
     for (name, load) in &loads {
         let mut latencies: [Vec<f64>; 2] = Default::default();
+        let mut alone: [Vec<f64>; 2] = Default::default();
         let mut speeds: [Vec<f64>; 2] = Default::default();
         for round in 1..=bench.options.rounds {
-            for ((rig, latencies), speeds) in rigs.iter().zip(&mut latencies).zip(&mut speeds) {
+            for (side, rig) in rigs.iter().enumerate() {
                 // What the last load has left in the kernel's cache must not be written during this one.
                 rustix::fs::sync();
                 wait_until_quiet()?;
+                let run_commits = || commits(&rig.server, &script, rig.root(), bench.options.seconds);
+                alone[side].extend(run_commits()?);
                 let logged_mb = || number(&rig.server, "SELECT (pg_current_wal_insert_lsn() - '0/0') / 1e6");
                 let (before, began) = (logged_mb()?, Instant::now());
-                latencies.extend(commits_beside(
-                    &rig.server,
-                    load,
-                    &script,
-                    rig.root(),
-                    bench.options.seconds,
-                )?);
-                speeds.push((logged_mb()? - before) / began.elapsed().as_secs_f64());
+                latencies[side].extend(beside(&rig.server, load, run_commits)?);
+                speeds[side].push((logged_mb()? - before) / began.elapsed().as_secs_f64());
             }
             let [ours, plain] = latencies.each_ref().map(|latencies| mean(latencies));
             report::detail(&format!("{name}, up to round {round}: {ours:.1} / {plain:.1} ms"));
@@ -80,26 +85,35 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             &speeds[1],
             "MB of WAL/s",
         )?;
-        let [ours, plain] = &mut latencies;
-        figures.compare(
-            &format!("commit_beside_{name}_mean"),
-            mean(ours),
-            mean(plain),
-            "ms",
-        )?;
-        figures.compare(
-            &format!("commit_beside_{name}_p99"),
-            quantile(ours, 99),
-            quantile(plain, 99),
-            "ms",
-        )?;
+        for (statistic, of) in STATISTICS {
+            let [ours, plain] = latencies.each_mut().map(|latencies| of(latencies));
+            let [ours_alone, plain_alone] = alone.each_mut().map(|latencies| of(latencies));
+            let figure = format!("commit_beside_{name}_{statistic}");
+            figures.compare(&figure, ours, plain, "ms")?;
+            figures.compare(
+                &format!("{figure}_growth"),
+                ours / ours_alone,
+                plain / plain_alone,
+                "times",
+            )?;
+        }
     }
     Ok(())
 }
 
-/// Repeats `load` while two clients keep inserting single rows. Returns the milliseconds that each of their commits
-/// took.
-fn commits_beside(server: &Server, load: &str, script: &Path, logs: &Path, seconds: u32) -> Result<Vec<f64>> {
+/// Lets two clients keep inserting single rows. Returns the milliseconds that each of their commits took.
+fn commits(server: &Server, script: &Path, logs: &Path, seconds: u32) -> Result<Vec<f64>> {
+    latencies_ms(
+        server,
+        pgbench_command(server, CLIENTS, seconds)
+            .arg("--file")
+            .arg(script),
+        logs,
+    )
+}
+
+/// Repeats `load` while `run_commits` runs, and returns its result.
+fn beside(server: &Server, load: &str, run_commits: impl FnOnce() -> Result<Vec<f64>>) -> Result<Vec<f64>> {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let loader = scope.spawn(|| {
@@ -112,13 +126,7 @@ fn commits_beside(server: &Server, load: &str, script: &Path, logs: &Path, secon
             anyhow::Ok(())
         });
         std::thread::sleep(LEAD);
-        let latencies = latencies_ms(
-            server,
-            pgbench_command(server, CLIENTS, seconds)
-                .arg("--file")
-                .arg(script),
-            logs,
-        );
+        let latencies = run_commits();
         is_over.store(true, Ordering::SeqCst);
         let terminate =
             "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = 'load'";
