@@ -5,13 +5,17 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use deployment::{Account, as_root, capture};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
+use crate::wait_for;
+
 /// The file that [`LoopDisk::fill`] makes.
 const FILLER: &str = "filler";
+const RELEASE_PATIENCE: Duration = Duration::from_secs(120);
 
 /// A mounted file system. Unmounted on drop; its image is a file beside the mount point.
 pub struct LoopDisk {
@@ -100,7 +104,14 @@ impl LoopDisk {
     /// # Panics
     /// If the disk is still in use, or cannot be repaired.
     pub fn remount(&self) {
-        run(root("umount").arg(&self.path));
+        // A mount namespace that another suite makes has a copy of every mount, and keeps the failed file system alive.
+        wait_for("the disk is unmounted", RELEASE_PATIENCE, || {
+            capture(root("umount").arg(&self.path)).is_ok()
+        });
+        wait_for("the loop device is released", RELEASE_PATIENCE, || {
+            let devices = capture(root("losetup").arg("--associated").arg(&self.image));
+            devices.expect("list the loop devices").trim().is_empty()
+        });
         let status = Command::new("e2fsck")
             .arg("-fy")
             .arg(&self.image)
