@@ -1,11 +1,14 @@
 //! `Peer.PullSnapshot`: the donor's side of a copy of the page store.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, IoSliceMut};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use proto::convert::uuid_from_wire;
 use proto::{WireError, v1};
 use quorum::{Refusal, Refused, RequestContext};
+use rustix::io::ReadWriteFlags;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -17,8 +20,8 @@ use crate::derived::{Derived, DerivedError, LentSnapshot, ListedFile};
 use crate::node::{NoAnswer, Segments};
 use crate::segment::Segment;
 
-/// The maximum number of bytes of a file in one message.
-const CHUNK_BYTES: u64 = 1 << 20;
+/// The maximum number of bytes of a file in one message. A sync of a log can have to wait until so many are written.
+const CHUNK_BYTES: u64 = 256 << 10;
 /// How many chunks to read ahead of the network.
 const CHUNKS_AHEAD: usize = 4;
 
@@ -132,7 +135,7 @@ impl Donor<'_> {
         listed: &ListedFile,
         pace: &mut CopyPace<'_>,
     ) -> io::Result<()> {
-        let mut file = tokio::task::block_in_place(|| snapshot.open(listed))?;
+        let file = tokio::task::block_in_place(|| snapshot.open(listed))?;
         let (mut left, mut crc32c) = (listed.bytes, 0);
         loop {
             let mut content = vec![0; left.min(CHUNK_BYTES) as usize];
@@ -141,7 +144,7 @@ impl Donor<'_> {
                 tokio::time::sleep(pause).await;
             }
             crc32c = tokio::task::block_in_place(|| {
-                file.read_exact(&mut content)
+                read_uncached(&file, listed.bytes - left, &mut content)
                     .map(|()| crc32c::crc32c_append(crc32c, &content))
             })?;
             left -= content.len() as u64;
@@ -163,4 +166,12 @@ impl Donor<'_> {
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// Fills `content` from `offset` on, and adds nothing to the kernel's cache if that can be avoided.
+fn read_uncached(file: &File, offset: u64, content: &mut [u8]) -> io::Result<()> {
+    // Linux before 6.14 and some file systems refuse this flag of preadv2(2). The second read repeats any other error.
+    let flags = ReadWriteFlags::from_bits_retain(libc::RWF_DONTCACHE.cast_unsigned());
+    let read = rustix::io::preadv2(file, &mut [IoSliceMut::new(content)], offset, flags).unwrap_or(0);
+    file.read_exact_at(&mut content[read..], offset + read as u64)
 }
