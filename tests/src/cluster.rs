@@ -195,7 +195,7 @@ impl Cluster {
     /// # Panics
     /// If anything survives.
     pub fn burn_compute(&self) {
-        self.server.kill_everything().expect("kill the server");
+        self.server.discard().expect("kill the server");
         std::fs::remove_dir_all(&self.server.pgdata).expect("remove PGDATA");
     }
 

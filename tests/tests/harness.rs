@@ -93,6 +93,26 @@ fn the_checks_notice_an_index_that_is_older_than_its_table() {
 }
 
 #[test]
+fn a_test_leaves_no_system_v_segment_behind() {
+    for was_killed in [false, true] {
+        let cluster = stock("segments");
+        let lock_file = std::fs::read_to_string(cluster.server.pgdata.join("postmaster.pid")).unwrap();
+        // The key and the ID: `LOCK_FILE_LINE_SHMEM_KEY` in `pidfile.h`.
+        let id = lock_file.lines().nth(6).unwrap().split_whitespace().nth(1);
+        let exists = || {
+            let table = std::fs::read_to_string("/proc/sysvipc/shm").unwrap();
+            table.lines().any(|line| line.split_whitespace().nth(1) == id)
+        };
+        if was_killed {
+            cluster.server.kill_everything().expect("kill the server");
+        }
+        assert!(exists());
+        drop(cluster);
+        assert!(!exists());
+    }
+}
+
+#[test]
 fn pages_behind_a_truncation_come_back_as_zeros() {
     let mut fork = Fork::default();
     for block in 0..300 {

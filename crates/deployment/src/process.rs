@@ -73,6 +73,18 @@ pub fn mapped_files(pid: u32) -> Vec<PathBuf> {
     maps.lines().filter_map(file).collect()
 }
 
+/// Returns the IDs of the System V shared memory segments that the process has created, and that nobody has attached.
+pub fn unused_system_v_segments(creator: u32) -> Vec<String> {
+    let table = fs::read_to_string("/proc/sysvipc/shm").unwrap_or_default();
+    let segment = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
+        [_key, id, _mode, _bytes, pid, _last_pid, "0", ..] if pid.parse() == Ok(creator) => {
+            Some(id.to_owned())
+        }
+        _ => None,
+    };
+    table.lines().filter_map(segment).collect()
+}
+
 /// Waits until all threads of the process have ended, and so its files are closed. Returns whether that happened in time.
 pub fn wait_until_gone(pid: u32, within: Duration) -> bool {
     let has_threads = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1);

@@ -5,14 +5,15 @@ use std::fmt;
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
 use crate::process::{
-    descendants, is_alive, is_alive_as, kill, mapped_files, wait_until_gone, wait_until_reaped,
+    descendants, is_alive, is_alive_as, kill, mapped_files, unused_system_v_segments, wait_until_gone,
+    wait_until_reaped,
 };
 use crate::{Account, Binaries, Settings, capture};
 
@@ -243,16 +244,17 @@ impl Server {
         self.kill_and_wait(wait_until_reaped)
     }
 
-    /// Like [`Server::kill_everything`], for a data directory that will not be started again. It removes the files of shared
-    /// memory that the next start would have removed, and does not wait for process 1, which may take seconds to reap.
+    /// Like [`Server::kill_everything`], for a data directory that will not be started again. It removes the shared
+    /// memory that the next start would have removed, and does not wait for process 1, which may take seconds to reap. Of a server
+    /// that was killed earlier, it finds only the System V segment.
     ///
     /// # Errors
-    /// If a process survives.
+    /// If a process survives, or the segment cannot be removed.
     pub fn discard(&self) -> Result<()> {
-        let Some(postmaster) = self.postmaster() else {
-            return Ok(());
-        };
-        let family = descendants(postmaster).into_iter().chain([postmaster]);
+        let family = self
+            .postmaster()
+            .into_iter()
+            .flat_map(|postmaster| descendants(postmaster).into_iter().chain([postmaster]));
         let files: BTreeSet<PathBuf> = family.flat_map(mapped_files).collect();
         self.kill_and_wait(wait_until_gone)?;
         for file in files
@@ -261,6 +263,13 @@ impl Server {
         {
             // A process may have removed it just before its end.
             let _ = fs::remove_file(file);
+        }
+        // A machine has room for 4,096 segments, and no server starts when they are used up.
+        for segment in postmaster_pid(&self.pgdata)
+            .into_iter()
+            .flat_map(unused_system_v_segments)
+        {
+            capture(Command::new("ipcrm").args(["--shmem-id", &segment]))?;
         }
         Ok(())
     }

@@ -316,7 +316,7 @@ impl Standby {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        if let Err(error) = self.primary.kill_everything() {
+        if let Err(error) = self.primary.discard() {
             eprintln!("{error:#}");
         }
     }
