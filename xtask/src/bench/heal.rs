@@ -1,24 +1,25 @@
 //! A node loses its directory: the time until six members vote again, the rate at which its pages are copied, and the commits
 //! beside the copy.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use deployment::NodeProcess;
 
 use super::figure::{Figures, median, quantile};
 use super::import::cluster_to_import;
 use super::kernel::bytes_below;
-use super::psql::{latencies_ms, number, pgbench_command, psql};
+use super::psql::{Transaction, pgbench_command, psql, transactions};
 use super::setup::{Bench, Rig, copy_tree};
 use crate::report;
 
 const CLIENTS: u32 = 4;
 const POLL: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_hours(1);
-const UNHEALED: &str = "SELECT count(*) FROM quorum.healing";
+const UNHEALED: &str = "SELECT FROM quorum.healing";
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let mut rig = cluster_to_import(bench)?;
@@ -44,15 +45,22 @@ pub fn measure(bench: &Bench<'_>, rig: &mut Rig, name: &str, figures: &mut Figur
         let disk_rate = local_copy_rate(rig, &data)?;
         std::fs::remove_dir_all(&data)?;
         rig.start_node(0, &[])?;
-        let ([votes, healed], (megabytes, copying)) = std::thread::scope(|scope| {
+        let mut commits = Vec::new();
+        let ([votes, healed], (megabytes, period)) = std::thread::scope(|scope| {
             let watcher = scope.spawn(|| seconds_to_heal(rig, old.trim()));
             let copy = scope.spawn(|| watch_copy(&rig.nodes[0]));
             while !copy.is_finished() {
-                beside.extend(commits_of_a_second(rig)?);
+                commits.extend(commits_of_a_second(rig)?);
             }
             let healing = watcher.join().expect("the watcher does not panic")?;
             anyhow::Ok((healing, copy.join().expect("the watcher does not panic")?))
         })?;
+        beside.extend(
+            commits
+                .into_iter()
+                .filter(|commit| period.contains(&commit.ended)),
+        );
+        let copying = period.end.duration_since(period.start)?.as_secs_f64();
         report::detail(&format!(
             "round {round}: votes after {votes:.1} s, {megabytes:.0} MB copied in {copying:.1} s, healed after {healed:.1} s"
         ));
@@ -62,16 +70,17 @@ pub fn measure(bench: &Bench<'_>, rig: &mut Rig, name: &str, figures: &mut Figur
         std::array::from_fn(|kind| median(rounds.iter().map(|round| round[kind]).collect()));
     figures.report(&format!("{name}_until_six_vote"), votes, "s")?;
     figures.compare(&format!("{name}_copy"), rate, disk_rate, "MB/s")?;
-    figures.compare(
-        &format!("{name}_commit_p99"),
-        quantile(&mut beside, 99),
-        quantile(&mut normal, 99),
-        "ms",
-    )
+    let p99 = |commits: &[Transaction]| {
+        quantile(
+            &mut Vec::from_iter(commits.iter().map(|commit| commit.latency_ms)),
+            99,
+        )
+    };
+    figures.compare(&format!("{name}_commit_p99"), p99(&beside), p99(&normal), "ms")
 }
 
-fn commits_of_a_second(rig: &Rig) -> Result<Vec<f64>> {
-    latencies_ms(
+fn commits_of_a_second(rig: &Rig) -> Result<Vec<Transaction>> {
+    transactions(
         &rig.server,
         &mut pgbench_command(&rig.server, CLIENTS, 1),
         rig.root(),
@@ -100,17 +109,17 @@ fn local_copy_rate(rig: &Rig, data: &Path) -> Result<f64> {
 /// Returns the times until the member `old` has left, and until its replacement has the pages.
 fn seconds_to_heal(rig: &Rig, old: &str) -> Result<[f64; 2]> {
     let began = Instant::now();
-    wait_for_zero(
+    wait_until_empty(
         rig,
-        &format!("SELECT count(*) FROM quorum.segments WHERE segment = '{old}'"),
+        &format!("SELECT FROM quorum.segments WHERE segment = '{old}'"),
     )?;
     let votes = began.elapsed().as_secs_f64();
-    wait_for_zero(rig, UNHEALED)?;
+    wait_until_empty(rig, UNHEALED)?;
     Ok([votes, began.elapsed().as_secs_f64()])
 }
 
-/// Waits for the copy that a node receives. Returns its megabytes and its seconds.
-fn watch_copy(node: &NodeProcess) -> Result<(f64, f64)> {
+/// Waits for the copy that a node receives. Returns its megabytes, and when it ran.
+fn watch_copy(node: &NodeProcess) -> Result<(f64, Range<SystemTime>)> {
     let deadline = Instant::now() + PATIENCE;
     let pause = || {
         ensure!(Instant::now() < deadline, "the pages are not copied");
@@ -125,19 +134,22 @@ fn watch_copy(node: &NodeProcess) -> Result<(f64, f64)> {
             None => pause()?,
         }
     };
-    let began = Instant::now();
+    let began = SystemTime::now();
     while is_receiving(&derived) {
         pause()?;
     }
-    let seconds = began.elapsed().as_secs_f64();
-    Ok((bytes_below(&derived)? / 1e6, seconds))
+    let period = began..SystemTime::now();
+    Ok((bytes_below(&derived)? / 1e6, period))
 }
 
-fn wait_for_zero(rig: &Rig, query: &str) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    while number(&rig.server, query)? > 0.0 {
-        ensure!(Instant::now() < deadline, "the volume does not heal");
-        std::thread::sleep(POLL);
-    }
-    Ok(())
+/// Waits until a query returns no row. A new session for each look would delay commits more than the copy does.
+fn wait_until_empty(rig: &Rig, query: &str) -> Result<()> {
+    let (patience_ms, poll_seconds) = (PATIENCE.as_millis(), POLL.as_secs_f64());
+    let wait = format!(
+        "SET statement_timeout = {patience_ms}; \
+         DO $$ BEGIN WHILE EXISTS ({query}) LOOP PERFORM pg_sleep({poll_seconds}); END LOOP; END $$"
+    );
+    psql(&rig.server, &wait)
+        .map(drop)
+        .context("the volume does not heal")
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use deployment::{Server, capture};
@@ -71,29 +72,50 @@ pub fn select_only(server: &Server, clients: u32, seconds: u32) -> Result<Run> {
     script(server, "select-only", clients, seconds)
 }
 
-/// Runs a [`pgbench_command`], and returns the time of each transaction. Its log is kept in `logs` meanwhile.
+/// A line of pgbench's log.
+pub struct Transaction {
+    pub latency_ms: f64,
+    pub ended: SystemTime,
+}
+
+impl Transaction {
+    fn parse(line: &str) -> Option<Transaction> {
+        let field = |index| line.split(' ').nth(index)?.parse::<u64>().ok();
+        Some(Transaction {
+            latency_ms: field(2)? as f64 / 1000.0,
+            ended: SystemTime::UNIX_EPOCH + Duration::from_secs(field(4)?) + Duration::from_micros(field(5)?),
+        })
+    }
+}
+
+/// Like [`transactions`], for their latencies alone.
 pub fn latencies_ms(server: &Server, command: &mut Command, logs: &Path) -> Result<Vec<f64>> {
+    let transactions = transactions(server, command, logs)?;
+    Ok(transactions
+        .iter()
+        .map(|transaction| transaction.latency_ms)
+        .collect())
+}
+
+/// Runs a [`pgbench_command`], and returns its transactions. Its log is kept in `logs` meanwhile.
+pub fn transactions(server: &Server, command: &mut Command, logs: &Path) -> Result<Vec<Transaction>> {
     const PREFIX: &str = "latency";
     command
         .arg("--log")
         .arg(format!("--log-prefix={}", logs.join(PREFIX).display()))
         .arg(server.uri());
     capture(command)?;
-    let mut latencies = Vec::new();
+    let mut transactions = Vec::new();
     for entry in fs::read_dir(logs)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(PREFIX) {
             for line in fs::read_to_string(entry.path())?.lines() {
-                let microseconds = line
-                    .split(' ')
-                    .nth(2)
-                    .context("a line without a latency in pgbench's log")?;
-                latencies.push(microseconds.parse::<f64>()? / 1000.0);
+                transactions.push(Transaction::parse(line).context("an invalid line in pgbench's log")?);
             }
             fs::remove_file(entry.path())?;
         }
     }
-    Ok(latencies)
+    Ok(transactions)
 }
 
 /// Returns a pgbench command with prepared statements, to which the caller adds a script and a server.
