@@ -9,7 +9,7 @@
 //! the services check access rights. A node starts even if its store is unusable: the segment votes with its log alone,
 //! and the node replaces the store with a copy of a peer's.
 
-mod background;
+pub(crate) mod background;
 mod content;
 mod engine;
 mod error;

@@ -12,12 +12,13 @@ use std::time::{Duration, Instant};
 use proto::convert::uuid_to_wire;
 use proto::v1::peer_client::PeerClient;
 use proto::{WireError, v1};
+use tokio::sync::oneshot;
 use tokio::task::block_in_place;
 use tonic::{Status, Streaming};
 use types::SegmentId;
 
 use super::mend;
-use crate::derived::{Derived, DerivedError, IncomingSnapshot, SnapshotListing};
+use crate::derived::{Derived, DerivedError, IncomingSnapshot, SnapshotListing, background};
 use crate::segment::Segment;
 use crate::segment::catch_up::{MAX_MESSAGE_BYTES, peer_channel};
 use crate::tick;
@@ -76,8 +77,8 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
         };
         tracing::warn!(node = %segment.settings().node, why, "copying the pages of a peer");
         Receiver {
-            segment: &segment,
-            derived: &derived,
+            segment: Arc::clone(&segment),
+            derived: Arc::clone(&derived),
             copies,
         }
         .replace_store()
@@ -88,14 +89,15 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
     }
 }
 
-struct Receiver<'a> {
-    segment: &'a Segment,
-    derived: &'a Derived,
+#[derive(Clone)]
+struct Receiver {
+    segment: Arc<Segment>,
+    derived: Arc<Derived>,
     /// Number of earlier copies. Each begins with another donor, because the damage may have come with the last one.
     copies: usize,
 }
 
-impl Receiver<'_> {
+impl Receiver {
     /// Tries one donor after another until the segment has a good store.
     async fn replace_store(&self) {
         let node = &self.segment.settings().node;
@@ -150,8 +152,8 @@ impl Receiver<'_> {
         }
     }
 
-    async fn complete(&self, mut incoming: IncomingSnapshot) -> Result<(), CopyError> {
-        self.pull_with_retries(&mut incoming).await?;
+    async fn complete(&self, incoming: IncomingSnapshot) -> Result<(), CopyError> {
+        let incoming = self.pull_in_background(incoming).await?;
         let (donor, applied) = (incoming.donor, incoming.listing().applied);
         self.release(donor, files_request(incoming.listing(), incoming.next_file()))
             .await;
@@ -174,6 +176,40 @@ impl Receiver<'_> {
         Ok(())
     }
 
+    /// Receives the missing files on background threads, so that commits get the processors first. The connection is made there, so
+    /// that includes decrypting. Dropping the future ends the threads, and `OpenSegment::settle` waits for that.
+    async fn pull_in_background(
+        &self,
+        mut incoming: IncomingSnapshot,
+    ) -> Result<IncomingSnapshot, CopyError> {
+        let name = format!("copy {}", self.segment.settings().node);
+        let receiver = self.clone();
+        let (mut done, outcome) = oneshot::channel();
+        background::spawn(name.clone(), move || {
+            // The worker serves the connection while this thread waits for the disk.
+            let runtime = tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(1)
+                .thread_name(name)
+                .enable_all()
+                .build();
+            let pull = async {
+                tokio::select! {
+                    biased;
+                    () = done.closed() => Err(DerivedError::Stopping.into()),
+                    pulled = receiver.pull_with_retries(&mut incoming) => pulled,
+                }
+            };
+            let pulled = runtime
+                .map_err(CopyError::from)
+                .and_then(|runtime| runtime.block_on(pull));
+            drop(done.send(pulled.map(|()| incoming)));
+        })?;
+        outcome.await.map_err(|_| {
+            CopyError::Interrupted("the thread that received the files has panicked".to_owned())
+        })?
+    }
+
+    /// Blocks on disk I/O.
     async fn pull_with_retries(&self, incoming: &mut IncomingSnapshot) -> Result<(), CopyError> {
         let mut progressed_at = Instant::now();
         while !incoming.is_complete() {
@@ -200,7 +236,7 @@ impl Receiver<'_> {
         let mut chunks = self.ask(incoming.donor, request).await?;
         while !incoming.is_complete() {
             let chunk = next(&mut chunks).await?;
-            block_in_place(|| incoming.receive(&chunk.content, chunk.crc32c))?;
+            incoming.receive(&chunk.content, chunk.crc32c)?;
         }
         Ok(())
     }
@@ -221,7 +257,7 @@ impl Receiver<'_> {
         let route = self.segment.membership().and_then(|membership| {
             let member = membership.member(donor)?;
             let channel = peer_channel(&member.address, self.segment.settings().tls.as_ref());
-            channel.zip(mend::context(self.segment, member, started))
+            channel.zip(mend::context(&self.segment, member, started))
         });
         let (channel, context) =
             route.ok_or_else(|| CopyError::Refused("it is not a member with a valid address".to_owned()))?;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::log::LogCounters;
 
 /// Rates in bytes per second.
-const FIRST_RATE: f64 = 128e6;
+const FIRST_RATE: f64 = 256e6;
 const LOWEST_RATE: f64 = 4e6;
 const GROWTH: f64 = 1.25;
 /// The delay of a sync that commits do not notice. On a fast disk, any other write at all doubles the time of a sync.
@@ -137,7 +137,7 @@ mod tests {
 
     /// Returns the rate in MB/s after intervals with these medians. Syncs took 10 ms before.
     fn rate_after(syncs_ms: &[u64]) -> u64 {
-        let mut rate = Rate::new(180e6, Some(Duration::from_millis(10)));
+        let mut rate = Rate::new(360e6, Some(Duration::from_millis(10)));
         for sync in syncs_ms {
             rate.adjust(Some(Duration::from_millis(*sync)), rate.bytes_per_second);
         }
@@ -146,10 +146,10 @@ mod tests {
 
     #[test]
     fn the_rate_halves_when_syncs_take_twice_as_long_and_grows_again() {
-        assert_eq!(rate_after(&[19]), 160);
-        assert_eq!(rate_after(&[19, 19]), 180);
-        assert_eq!(rate_after(&[20, 20]), 32);
-        assert_eq!(rate_after(&[20, 20, 10]), 40);
+        assert_eq!(rate_after(&[19]), 320);
+        assert_eq!(rate_after(&[19, 19]), 360);
+        assert_eq!(rate_after(&[20, 20]), 64);
+        assert_eq!(rate_after(&[20, 20, 10]), 80);
     }
 
     #[test]
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn syncs_that_are_slow_without_the_copy_do_not_starve_it() {
         assert_eq!(rate_after(&[50; 6]), 4);
-        assert_eq!(rate_after(&[50; 30]), 180);
+        assert_eq!(rate_after(&[50; 30]), 360);
     }
 
     /// Returns what a copy reaches in intervals in which the machines can carry this much, both in MB/s.
@@ -206,6 +206,6 @@ mod tests {
 
     #[test]
     fn a_short_stall_sets_no_ceiling() {
-        assert_eq!(reached(USUAL_SYNC, &[300, 1, 300, 300]), [128, 1, 160, 200]);
+        assert_eq!(reached(USUAL_SYNC, &[600, 1, 600, 600]), [256, 1, 320, 400]);
     }
 }
