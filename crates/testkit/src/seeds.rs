@@ -32,7 +32,8 @@ pub fn seeds(usual: u64, full: u64) -> RangeInclusive<u64> {
     }
     let is_full =
         std::env::var_os("PG_QUORUM_TEST_FULL").is_some_and(|value| value != "0" && !value.is_empty());
-    1..=setting("PG_QUORUM_TEST_SEEDS").unwrap_or(if is_full { full } else { usual })
+    let first = setting("PG_QUORUM_TEST_FIRST_SEED").unwrap_or(1);
+    first..=first + setting("PG_QUORUM_TEST_SEEDS").unwrap_or(if is_full { full } else { usual }) - 1
 }
 
 /// Prints the sums of the runs' counts.

@@ -21,6 +21,9 @@ pub struct Seeds {
     /// Run the suites `sim` and `sim_protocol` with this many seeds [default: 1000; with --full, 10000 and 100000].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     seeds: Option<u32>,
+    /// Begin with this seed, to continue an earlier run [default: 1].
+    #[arg(long, value_name = "SEED", requires = "seeds")]
+    first_seed: Option<u32>,
     /// Replay this seed in these suites.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u32>,
@@ -31,6 +34,9 @@ impl Seeds {
     fn pass_to(self, test: &mut Command) {
         if let Some(seeds) = self.seeds {
             test.env("PG_QUORUM_TEST_SEEDS", seeds.to_string());
+        }
+        if let Some(first) = self.first_seed {
+            test.env("PG_QUORUM_TEST_FIRST_SEED", first.to_string());
         }
         if let Some(seed) = self.seed {
             test.env("PG_QUORUM_TEST_SEED", seed.to_string())

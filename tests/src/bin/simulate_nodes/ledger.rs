@@ -41,8 +41,8 @@ pub struct SegmentMarks {
     pub disk: usize,
     pub promised: Epoch,
     pub scl: Lsn,
-    /// The started epoch, and the SCL under it. `None` while a Start may have cut the log.
-    pub started: Option<(Epoch, Lsn)>,
+    /// `None` while a Start may have cut the log.
+    pub started: Option<StartedMarks>,
     pub durable_end: Lsn,
     /// The position at which all of its pages were last found right.
     pub pages_checked_at: Lsn,
@@ -180,7 +180,10 @@ impl Ledger {
         if now.disk != before.disk {
             fail("no amnesia", format!("segment {segment} has outlived its disk"));
         }
-        let has_shrunk = now.started.is_some() && now.started < before.started;
+        let has_shrunk = now
+            .started
+            .zip(before.started)
+            .is_some_and(|(now, before)| now.has_shrunk_since(before));
         if now.promised < before.promised || now.scl < before.durable_end || has_shrunk {
             fail(
                 "nothing forgotten",
@@ -194,5 +197,25 @@ impl Ledger {
             ..now
         };
         self.segments.insert(segment, marks);
+    }
+}
+
+/// What a segment reports while no Start waits for its log.
+#[derive(Clone, Copy, Debug)]
+pub struct StartedMarks {
+    pub epoch: Epoch,
+    pub scl: Lsn,
+    pub promised: Epoch,
+    /// The number of Starts that have cut log.
+    pub cuts: u64,
+}
+
+impl StartedMarks {
+    /// Whether something is gone that no Start has taken. A Start removes an epoch that is not in the chosen log. If another
+    /// promise ends that Start before its log has come, the segment is left with an earlier epoch than it had.
+    fn has_shrunk_since(self, before: StartedMarks) -> bool {
+        let has_lost_epoch = self.epoch < before.epoch && self.promised == before.promised;
+        let has_lost_log = self.epoch <= before.epoch && self.scl < before.scl && self.cuts == before.cuts;
+        has_lost_epoch || has_lost_log
     }
 }

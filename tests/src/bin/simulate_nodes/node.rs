@@ -12,7 +12,7 @@ use testkit::Random;
 use testkit::records::BASE;
 use types::{History, Lsn, PageKey};
 
-use crate::ledger::{self, SegmentMarks, check_pages, fail};
+use crate::ledger::{self, SegmentMarks, StartedMarks, check_pages, fail};
 use crate::list::{self, BLOCKS, FORK, Rows};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -105,6 +105,7 @@ fn durable_log(open: &OpenSegment) -> (History, Lsn) {
 /// Checks what the segment reports, and returns the end of its durable log.
 fn check_marks(open: &OpenSegment, disk: usize) -> Lsn {
     let (id, applied) = (open.segment.id(), open.derived.applied_lsn());
+    let cuts = open.segment.with_machine(|machine| machine.meta().tail_cuts);
     let view = *open.segment.subscribe().borrow();
     let (history, durable_end) = durable_log(open);
     let is_started = history.last().is_some_and(|last| last.epoch == view.started);
@@ -112,7 +113,12 @@ fn check_marks(open: &OpenSegment, disk: usize) -> Lsn {
         disk,
         promised: view.promised,
         scl: view.scl,
-        started: is_started.then_some((view.started, view.scl)),
+        started: is_started.then_some(StartedMarks {
+            epoch: view.started,
+            scl: view.scl,
+            promised: view.promised,
+            cuts,
+        }),
         durable_end: view.vdl.min(view.scl),
         pages_checked_at: Lsn::INVALID,
     };
