@@ -195,7 +195,9 @@ impl Cluster {
     /// # Panics
     /// If anything survives.
     pub fn burn_compute(&self) {
-        self.server.discard().expect("kill the server");
+        // This waits until the postmaster is reaped. Until then, the lock on its socket keeps the next server from starting.
+        self.server.kill_everything().expect("kill the server");
+        self.server.discard().expect("remove its shared memory");
         std::fs::remove_dir_all(&self.server.pgdata).expect("remove PGDATA");
     }
 
