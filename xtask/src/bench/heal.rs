@@ -119,6 +119,10 @@ fn seconds_to_heal(rig: &Rig, old: &str) -> Result<[f64; 2]> {
 }
 
 /// Waits for the copy that a node receives. Returns its megabytes, and when it ran.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "compared with the times in pgbench's log"
+)]
 fn watch_copy(node: &NodeProcess) -> Result<(f64, Range<SystemTime>)> {
     let deadline = Instant::now() + PATIENCE;
     let pause = || {
