@@ -1,9 +1,9 @@
-//! The framing of an Append stream, in both directions.
+//! The framing of Append streams and snapshot streams, in both directions.
 //!
 //! ```text
 //!  │ length: 4 bytes, big-endian │ protobuf message │ length │ message │ …
 //! ```
-//! The first byte of a frame is always zero, which distinguishes such a connection from one with HTTP/2.
+//! The first byte that the client sends distinguishes these connections from each other, and from one with HTTP/2.
 
 use std::io;
 
@@ -11,8 +11,10 @@ use bytes::{Buf, BufMut, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The first byte that a client sends on an Append stream.
-pub const FIRST_BYTE: u8 = 0;
+/// The first byte of an Append stream, which is that of any frame.
+pub const APPEND_FIRST_BYTE: u8 = 0;
+/// The byte that precedes the request of a snapshot stream.
+pub const SNAPSHOT_FIRST_BYTE: u8 = 1;
 /// The largest message. Larger records are sent in parts.
 pub const MAX_FRAME_BYTES: usize = (1 << 24) - 1;
 
@@ -103,7 +105,7 @@ mod tests {
     async fn messages_arrive_whole_wherever_the_stream_is_divided() {
         let texts = ["one", "", "three"];
         let bytes = frames(&texts).await;
-        assert_eq!(bytes[0], FIRST_BYTE);
+        assert_eq!(bytes[0], APPEND_FIRST_BYTE);
         for at in 0..bytes.len() {
             let mut reader = FrameReader::new(AsyncReadExt::chain(&bytes[..at], &bytes[at..]));
             for text in texts {

@@ -14,6 +14,6 @@ pub mod v1 {
 pub use convert::WireError;
 
 /// The version of the protocol, which a node reports in its status. A client needs nodes of at least its own version.
-pub const VERSION: u64 = 3;
+pub const VERSION: u64 = 4;
 /// The oldest version of a client that a node of this version serves.
 pub const OLDEST_CLIENT_VERSION: u64 = 3;

@@ -4,7 +4,7 @@
 //! * [`segment`]: the quorum's rules, applied to log and metadata
 //! * [`log`]: the hot log
 //! * [`derived`]: what follows from the log: pages and everything else, as of an LSN
-//! * [`services`]: the gRPC services
+//! * [`services`]: the gRPC services, and the framed streams
 //! * [`access`]: access control
 //! * [`metrics`]: metrics for Prometheus
 //! * [`disk`]: files, and disks that fail for tests
@@ -16,6 +16,7 @@ pub mod disk;
 pub mod log;
 pub mod metrics;
 pub mod node;
+mod own_thread;
 pub mod segment;
 pub mod services;
 mod tick;

@@ -10,6 +10,7 @@
 //! a node's certificate; then by the service, which knows what the request does, through its [`Grant`]. A stream checks
 //! its grant repeatedly, and so ends when its token expires or its key is withdrawn.
 //! An Append stream is not a gRPC call: its grant is checked before it gets a thread, and with every message.
+//! Neither is a snapshot stream, which only a peer may open.
 //!
 //! Refusals are gRPC errors (`unauthenticated`, `permission_denied`). They are counted, and logged at most once a
 //! second.
@@ -78,6 +79,17 @@ impl Access {
         grant.check(None)?;
         request.extensions_mut().insert(grant);
         Ok(request)
+    }
+
+    /// Checks whether the caller of a stream that is not a gRPC request may act as a peer.
+    ///
+    /// # Errors
+    /// `unauthenticated` or `permission_denied`.
+    #[allow(clippy::result_large_err)] // the services' error
+    pub fn admit_peer(self: &Arc<Access>, caller: Caller) -> Result<(), Status> {
+        let grant = self.grant(caller, None);
+        grant.is_peer()?;
+        grant.check(None)
     }
 
     /// Returns the permissions of a stream that is not a gRPC request.

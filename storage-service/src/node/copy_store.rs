@@ -6,22 +6,22 @@
 //! A segment that replaces a damaged one on its node begins with that one's files, and needs no donor if this log continues them.
 //! Until then the segment votes but serves no pages, or it continues with what can still be read from the damaged store.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proto::convert::uuid_to_wire;
-use proto::v1::peer_client::PeerClient;
+use proto::frames::{FrameReader, MAX_FRAME_BYTES, SNAPSHOT_FIRST_BYTE, write_frame};
 use proto::{WireError, v1};
-use tokio::sync::oneshot;
+use tokio::io::AsyncWriteExt;
 use tokio::task::block_in_place;
-use tonic::{Status, Streaming};
+use tokio::time::timeout;
 use types::SegmentId;
 
 use super::mend;
-use crate::derived::{Derived, DerivedError, IncomingSnapshot, SnapshotListing, background};
+use crate::derived::{Derived, DerivedError, IncomingSnapshot, SnapshotListing};
 use crate::segment::Segment;
-use crate::segment::catch_up::{MAX_MESSAGE_BYTES, peer_channel};
-use crate::tick;
+use crate::{own_thread, tick};
 
 /// How often to check whether a copy is needed.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -31,11 +31,17 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The longest pause after a copy. It doubles with each copy: if every new store looks damaged, for whatever reason,
 /// copying must not keep all disks busy.
 const MAX_PAUSE_AFTER_COPY: Duration = Duration::from_secs(600);
-/// How long a donor that is connected may take to send the next message.
+/// How long a donor may take to accept a connection, with the handshake.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a donor may send nothing at all. It sends a message every second, unless its disk stalls.
+const SILENCE: Duration = Duration::from_secs(6);
+/// How long a donor that is alive may take to send a listing, or the next part of a file.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// How long to wait for a donor that is gone, in addition to the time that copying its files again would take.
 const DONOR_PATIENCE: Duration = Duration::from_secs(2);
 const EXPECTED_BYTES_PER_SECOND: u64 = 200 << 20;
+
+type Chunks = FrameReader<tls::Connection>;
 
 /// The reason why a snapshot was not copied.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +54,7 @@ enum CopyError {
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error(transparent)]
-    File(#[from] std::io::Error),
+    File(#[from] io::Error),
     #[error(transparent)]
     Store(#[from] DerivedError),
 }
@@ -176,37 +182,16 @@ impl Receiver {
         Ok(())
     }
 
-    /// Receives the missing files on background threads, so that commits get the processors first. The connection is made there, so
-    /// that includes decrypting. Dropping the future ends the threads, and `OpenSegment::settle` waits for that.
+    /// Receives the missing files on a background thread. The connection is made there, so that includes decrypting.
+    /// Dropping the future ends the thread, and `OpenSegment::settle` waits for that.
     async fn pull_in_background(
         &self,
         mut incoming: IncomingSnapshot,
     ) -> Result<IncomingSnapshot, CopyError> {
         let name = format!("copy {}", self.segment.settings().node);
         let receiver = self.clone();
-        let (mut done, outcome) = oneshot::channel();
-        background::spawn(name.clone(), move || {
-            // The worker serves the connection while this thread waits for the disk.
-            let runtime = tokio::runtime::Builder::new_multi_thread()
-                .worker_threads(1)
-                .thread_name(name)
-                .enable_all()
-                .build();
-            let pull = async {
-                tokio::select! {
-                    biased;
-                    () = done.closed() => Err(DerivedError::Stopping.into()),
-                    pulled = receiver.pull_with_retries(&mut incoming) => pulled,
-                }
-            };
-            let pulled = runtime
-                .map_err(CopyError::from)
-                .and_then(|runtime| runtime.block_on(pull));
-            drop(done.send(pulled.map(|()| incoming)));
-        })?;
-        outcome.await.map_err(|_| {
-            CopyError::Interrupted("the thread that received the files has panicked".to_owned())
-        })?
+        let pull = async move { receiver.pull_with_retries(&mut incoming).await.map(|()| incoming) };
+        own_thread::run_in_background(name, pull).await?
     }
 
     /// Blocks on disk I/O.
@@ -244,29 +229,31 @@ impl Receiver {
     /// Sends the request for no more files. If it fails, the snapshot expires.
     async fn release(&self, donor: SegmentId, request: v1::PullSnapshotRequest) {
         if let Ok(mut chunks) = self.ask(donor, request).await {
-            let _ended = in_time(chunks.message()).await;
+            let _ended = next(&mut chunks).await;
         }
     }
 
-    async fn ask(
-        &self,
-        donor: SegmentId,
-        request: v1::PullSnapshotRequest,
-    ) -> Result<Streaming<v1::SnapshotChunk>, CopyError> {
+    async fn ask(&self, donor: SegmentId, request: v1::PullSnapshotRequest) -> Result<Chunks, CopyError> {
         let started = self.segment.subscribe().borrow().started;
         let route = self.segment.membership().and_then(|membership| {
             let member = membership.member(donor)?;
-            let channel = peer_channel(&member.address, self.segment.settings().tls.as_ref());
-            channel.zip(mend::context(&self.segment, member, started))
+            Some((
+                member.address.clone(),
+                mend::context(&self.segment, member, started)?,
+            ))
         });
-        let (channel, context) =
-            route.ok_or_else(|| CopyError::Refused("it is not a member with a valid address".to_owned()))?;
+        let (address, context) = route.ok_or_else(|| CopyError::Refused("it is not a member".to_owned()))?;
         let request = v1::PullSnapshotRequest {
             context: Some(context.into()),
             ..request
         };
-        let mut client = PeerClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        Ok(in_time(client.pull_snapshot(request)).await?.into_inner())
+        let asking = async {
+            let mut connection = tls::connect(&address, self.segment.settings().tls.as_ref()).await?;
+            connection.write_u8(SNAPSHOT_FIRST_BYTE).await?;
+            write_frame(&mut connection, &request).await?;
+            Ok(FrameReader::new(connection))
+        };
+        in_time(CONNECT_PATIENCE, asking).await
     }
 }
 
@@ -278,18 +265,28 @@ fn files_request(listing: &SnapshotListing, first_file: usize) -> v1::PullSnapsh
     }
 }
 
-async fn next(chunks: &mut Streaming<v1::SnapshotChunk>) -> Result<v1::SnapshotChunk, CopyError> {
-    let chunk = in_time(chunks.message()).await?;
-    let chunk = chunk.ok_or_else(|| CopyError::Interrupted("its answer ends early".to_owned()))?;
-    match chunk.refused {
-        Some(refused) => Err(CopyError::Refused(refused.message)),
-        None => Ok(chunk),
+/// Returns the next chunk that is not empty.
+async fn next(chunks: &mut Chunks) -> Result<v1::SnapshotChunk, CopyError> {
+    let filled = async {
+        loop {
+            let chunk: Option<v1::SnapshotChunk> = in_time(SILENCE, chunks.read(MAX_FRAME_BYTES)).await?;
+            if chunk != Some(v1::SnapshotChunk::default()) {
+                return chunk.ok_or_else(|| CopyError::Interrupted("its answer ends early".to_owned()));
+            }
+        }
+    };
+    let chunk = timeout(PATIENCE, filled).await;
+    let chunk = chunk.map_err(|_| CopyError::Interrupted("it makes no progress".to_owned()))??;
+    match (&chunk.refused, &chunk.failure) {
+        (Some(refused), _) => Err(CopyError::Refused(refused.message.clone())),
+        (_, Some(failure)) => Err(CopyError::Interrupted(failure.message.clone())),
+        (None, None) => Ok(chunk),
     }
 }
 
-async fn in_time<T>(answer: impl Future<Output = Result<T, Status>>) -> Result<T, CopyError> {
-    match tokio::time::timeout(PATIENCE, answer).await {
-        Ok(answer) => answer.map_err(|status| CopyError::Interrupted(status.message().to_owned())),
+async fn in_time<T>(patience: Duration, answer: impl Future<Output = io::Result<T>>) -> Result<T, CopyError> {
+    match timeout(patience, answer).await {
+        Ok(answer) => answer.map_err(|error| CopyError::Interrupted(error.to_string())),
         Err(_) => Err(CopyError::Interrupted("it does not answer".to_owned())),
     }
 }

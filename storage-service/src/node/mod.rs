@@ -29,6 +29,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::frames::{APPEND_FIRST_BYTE, SNAPSHOT_FIRST_BYTE};
 use proto::v1;
 use tls::Connection;
 use tokio::net::TcpListener;
@@ -54,7 +55,7 @@ use crate::metrics::ObservedNode;
 use crate::segment::catch_up::MAX_MESSAGE_BYTES;
 use crate::services::{
     AdminService, PagesService, PeerService, SegmentService, SlotsService, StateService, SuccessionService,
-    WalService, serve_appends,
+    WalService, serve_appends, serve_snapshot,
 };
 
 /// The largest HTTP/2 frame to receive. Each frame takes a system call, and the default is 16 kB.
@@ -208,23 +209,21 @@ async fn serve(listener: TcpListener, node: ObservedNode, stopped: oneshot::Rece
     }
 }
 
-/// Returns the connections for gRPC. Append streams are served on the side, until the result is dropped.
+/// Returns the connections for gRPC. Framed streams are served on the side, until the result is dropped.
 fn grpc_connections(
     listener: TcpListener,
     segments: Arc<Segments>,
     access: Arc<Access>,
 ) -> impl Stream<Item = io::Result<Connection>> {
-    let mut appends = JoinSet::new();
+    let mut streams = JoinSet::new();
     ReceiverStream::new(tls::incoming(listener, segments.config().tls.clone())).filter_map(move |accepted| {
-        if accepted.first_byte != proto::frames::FIRST_BYTE {
-            return Some(Ok(accepted.connection));
-        }
-        while appends.try_join_next().is_some() {}
-        appends.spawn(serve_appends(
-            accepted.connection,
-            Arc::clone(&segments),
-            Arc::clone(&access),
-        ));
+        while streams.try_join_next().is_some() {}
+        let (segments, access) = (Arc::clone(&segments), Arc::clone(&access));
+        match accepted.first_byte {
+            APPEND_FIRST_BYTE => streams.spawn(serve_appends(accepted.connection, segments, access)),
+            SNAPSHOT_FIRST_BYTE => streams.spawn(serve_snapshot(accepted.connection, segments, access)),
+            _ => return Some(Ok(accepted.connection)),
+        };
         None
     })
 }

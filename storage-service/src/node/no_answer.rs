@@ -22,6 +22,20 @@ impl NoAnswer {
             NoAnswer::Failed(status) => Err(status),
         }
     }
+
+    /// Returns the fields `refused` and `failure` of the message that ends a framed stream.
+    pub fn into_last_message(self) -> (Option<v1::Refused>, Option<v1::StreamFailure>) {
+        match self {
+            NoAnswer::Refused(refused) => (Some(refused.into()), None),
+            NoAnswer::Failed(status) => {
+                let failure = v1::StreamFailure {
+                    code: status.code().into(),
+                    message: status.message().to_owned(),
+                };
+                (None, Some(failure))
+            }
+        }
+    }
 }
 
 impl From<Refused> for NoAnswer {

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::frames::{FrameReader, MAX_FRAME_BYTES, write_frame};
-use proto::v1::{AppendReply, AppendRequest, StreamFailure};
+use proto::v1::{AppendReply, AppendRequest};
 use tls::Connection;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::time::timeout;
-use tonic::Status;
 use tonic::transport::server::Connected;
 
 use super::append_stream::AppendStream;
 use crate::access::Access;
 use crate::node::{NoAnswer, Segments};
+use crate::own_thread;
 
 /// The largest first message. It has a token and no records.
 const MAX_GREETING_BYTES: usize = 16 << 10;
@@ -43,42 +43,21 @@ pub async fn serve_appends(connection: Connection, segments: Arc<Segments>, acce
         Err(reason) => return close(&mut frames.source, reason).await,
     };
     let node = &segments.config().name;
-    let (mut ended, end) = oneshot::channel();
-    let thread = std::thread::Builder::new()
-        .name(format!("append {node}"))
-        .spawn(move || {
-            let outcome = run_thread(frames, stream, first, ended.closed());
-            drop(ended.send(outcome));
-        });
-    let outcome = match thread {
-        Ok(_) => end.await.unwrap_or(Ok(())),
-        Err(error) => Err(error),
-    };
-    if let Err(error) = outcome {
+    let serving = own_thread::run(format!("append {node}"), serve_here(frames, stream, first));
+    if let Err(error) = serving.await.flatten() {
         tracing::warn!(%node, "cannot serve a writer's stream: {error}");
     }
 }
 
 /// Fails only for lack of resources. The writer reports a connection that breaks.
-fn run_thread(
-    mut frames: Frames,
-    stream: AppendStream,
-    first: AppendRequest,
-    stopped: impl Future<Output = ()>,
-) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(async move {
-        frames.source.move_to_current_runtime()?;
-        let progress = Arc::new(Notify::new());
-        tokio::select! {
-            _ = tokio::spawn(converse(frames, stream, first, Arc::clone(&progress))) => {}
-            () = silence(&progress) => {}
-            () = stopped => {}
-        }
-        Ok(())
-    })
+async fn serve_here(mut frames: Frames, stream: AppendStream, first: AppendRequest) -> io::Result<()> {
+    frames.source.move_to_current_runtime()?;
+    let progress = Arc::new(Notify::new());
+    tokio::select! {
+        _ = tokio::spawn(converse(frames, stream, first, Arc::clone(&progress))) => {}
+        () = silence(&progress) => {}
+    }
+    Ok(())
 }
 
 /// Returns when there has been no progress for [`SILENCE`], or somewhat longer. Progress does not wake it each time.
@@ -121,10 +100,7 @@ async fn converse(
 /// Sends the last reply. Closing a socket with unread messages would reset it, which could discard that reply.
 async fn close(connection: &mut Connection, reason: NoAnswer) {
     let mut reply = AppendReply::default();
-    match reason.into_refusal() {
-        Ok(refused) => reply.refused = Some(refused),
-        Err(status) => reply.failure = Some(failure(&status)),
-    }
+    (reply.refused, reply.failure) = reason.into_last_message();
     let closing = async {
         write_frame(connection, &reply).await?;
         connection.shutdown().await?;
@@ -132,11 +108,4 @@ async fn close(connection: &mut Connection, reason: NoAnswer) {
     };
     // The connection ends either way.
     let _ = timeout(LINGER, closing).await;
-}
-
-fn failure(status: &Status) -> StreamFailure {
-    StreamFailure {
-        code: status.code().into(),
-        message: status.message().to_owned(),
-    }
 }

@@ -1,4 +1,4 @@
-//! The node's gRPC services: wire messages in, calls to segment and derived state, wire messages out.
+//! The node's services: wire messages in, calls to segment and derived state, wire messages out.
 //!
 //! Each request is checked for its permission before its segment is looked up. Wire types stop here.
 
@@ -26,6 +26,7 @@ pub use pages::PagesService;
 pub use peer::PeerService;
 pub use segment::SegmentService;
 pub use slots::SlotsService;
+pub use snapshot::serve_snapshot;
 pub use state::StateService;
 pub use succession::SuccessionService;
 pub use wal::WalService;

@@ -1,4 +1,4 @@
-//! `Peer`: gossip, and the transfer of log and snapshots between segments.
+//! `Peer`: gossip, and the transfer of log between segments.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::read_gate::send;
-use super::snapshot;
 use crate::node::Segments;
 use crate::segment::Segment;
 use crate::segment::catch_up::CHUNK_BYTES;
@@ -38,7 +37,6 @@ impl PeerService {
 #[tonic::async_trait]
 impl Peer for PeerService {
     type PullLogStream = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;
-    type PullSnapshotStream = snapshot::SnapshotChunks;
 
     async fn gossip(&self, request: Request<v1::PeerQuestion>) -> Result<Response<v1::PeerState>, Status> {
         let question = PeerQuestion::try_from(request.into_inner())?;
@@ -64,16 +62,6 @@ impl Peer for PeerService {
             },
         };
         Ok(Response::new(answer))
-    }
-
-    async fn pull_snapshot(
-        &self,
-        request: Request<v1::PullSnapshotRequest>,
-    ) -> Result<Response<Self::PullSnapshotStream>, Status> {
-        Ok(Response::new(snapshot::answer(
-            Arc::clone(&self.segments),
-            request.into_inner(),
-        )))
     }
 
     async fn pull_log(

@@ -28,6 +28,7 @@ mod node_tls;
 mod repairs;
 mod segment_disk;
 mod six_nodes;
+mod snapshot_streams;
 mod store_conformance;
 mod store_snapshots;
 mod tokens;

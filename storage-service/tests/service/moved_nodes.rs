@@ -135,15 +135,6 @@ struct Impostor {
 impl Peer for Impostor {
     type PullLogStream = BoxStream<v1::LogChunk>;
 
-    type PullSnapshotStream = futures::stream::Empty<Result<v1::SnapshotChunk, Status>>;
-
-    async fn pull_snapshot(
-        &self,
-        _: Request<v1::PullSnapshotRequest>,
-    ) -> Result<Response<Self::PullSnapshotStream>, Status> {
-        Err(Status::unimplemented("it has no pages"))
-    }
-
     async fn gossip(&self, _question: Request<v1::PeerQuestion>) -> Result<Response<v1::PeerState>, Status> {
         self.asked.fetch_add(1, Ordering::Relaxed);
         Ok(Response::new(v1::PeerState {

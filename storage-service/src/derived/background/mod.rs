@@ -6,4 +6,4 @@ pub mod copy_database;
 pub mod ingest;
 mod thread;
 
-pub use thread::spawn;
+pub use thread::{lower_priority, spawn};

@@ -16,8 +16,13 @@ pub fn spawn<T: Send + 'static>(
     body: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
     std::thread::Builder::new().name(name).spawn(move || {
-        // Linux accepts a thread ID in place of a process ID here. Failing to lower the priority is not an error.
-        let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
+        lower_priority();
         body()
     })
+}
+
+/// Makes the current thread a background thread for good.
+pub fn lower_priority() {
+    // Linux accepts a thread ID in place of a process ID here. Failing to lower the priority is not an error.
+    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
 }
