@@ -31,6 +31,10 @@ impl Rival {
     }
 
     async fn promise(&self, six: &Six, writer: &Writer, nodes: &[usize]) {
+        // A commit waits for only four segments, and a promise freezes a log.
+        for &index in nodes {
+            six.wait_for_log(index, writer.appender.vdl()).await;
+        }
         for &index in nodes {
             let segment = six.segment(index);
             let request = PromiseRequest {
