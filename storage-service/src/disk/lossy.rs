@@ -43,6 +43,10 @@ impl<D: Disk> Disk for LossyDisk<D> {
         self.inner.remove(path)
     }
 
+    fn rename(&self, path: &Path, new_path: &Path) -> io::Result<()> {
+        self.inner.rename(path, new_path)
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.inner.sync_dir(dir)
     }
@@ -71,13 +75,29 @@ impl<D: Disk> Disk for LossyDisk<D> {
 struct LossyFile {
     inner: Arc<dyn DiskFile>,
     /// Writes since the last sync, in order.
-    unsynced: Mutex<Vec<(u64, Vec<u8>)>>,
+    unsynced: Mutex<Vec<(u64, Vec<u8>, Write)>>,
 }
+
+/// The call that passes a write on.
+type Write = fn(&dyn DiskFile, &[u8], u64) -> io::Result<()>;
 
 impl DiskFile for LossyFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.unsynced.lock().push((offset, bytes.to_vec()));
+        self.unsynced
+            .lock()
+            .push((offset, bytes.to_vec(), DiskFile::write_at));
         Ok(())
+    }
+
+    fn append_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.unsynced
+            .lock()
+            .push((offset, bytes.to_vec(), DiskFile::append_at));
+        Ok(())
+    }
+
+    fn end_appends(&self) {
+        self.inner.end_appends();
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -85,7 +105,7 @@ impl DiskFile for LossyFile {
         let mut filled = self.inner.read_at(buffer, offset)?;
         buffer[filled..].fill(0);
         let end = offset + buffer.len() as u64;
-        for (at, bytes) in unsynced.iter() {
+        for (at, bytes, _) in unsynced.iter() {
             let from = offset.max(*at);
             let to = end.min(at + bytes.len() as u64);
             if from < to {
@@ -99,15 +119,15 @@ impl DiskFile for LossyFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut unsynced = self.unsynced.lock();
-        for (offset, bytes) in unsynced.drain(..) {
-            self.inner.write_at(&bytes, offset)?;
+        for (offset, bytes, write) in unsynced.drain(..) {
+            write(&*self.inner, &bytes, offset)?;
         }
         self.inner.sync()
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let mut unsynced = self.unsynced.lock();
-        unsynced.retain_mut(|(offset, content)| {
+        unsynced.retain_mut(|(offset, content, _)| {
             content.truncate(bytes.saturating_sub(*offset) as usize);
             !content.is_empty()
         });
@@ -118,7 +138,7 @@ impl DiskFile for LossyFile {
         let unsynced = self.unsynced.lock();
         let written = unsynced
             .iter()
-            .map(|(offset, bytes)| offset + bytes.len() as u64)
+            .map(|(offset, bytes, _)| offset + bytes.len() as u64)
             .max();
         Ok(self.inner.size()?.max(written.unwrap_or(0)))
     }

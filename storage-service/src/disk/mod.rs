@@ -3,6 +3,7 @@
 //! There are three implementations: the real disk; one that keeps unsynced writes in memory, so that killing the
 //! process loses them as a power failure would; and one with a limit, to test a full disk.
 
+mod direct;
 mod lossy;
 mod quota;
 mod real;
@@ -24,6 +25,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens a file for reading and writing. A new file is durable only after [`Disk::sync_dir`].
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>>;
     fn remove(&self, path: &Path) -> io::Result<()>;
+    /// Renames a file within its directory, replacing any file of the new name. This is durable after [`Disk::sync_dir`].
+    fn rename(&self, path: &Path, new_path: &Path) -> io::Result<()>;
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Reads a small file as a whole. Returns `None` if there is none.
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>>;
@@ -78,6 +81,13 @@ impl Room {
 /// One open file.
 pub trait DiskFile: Send + Sync + 'static {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Like [`DiskFile::write_at`], for a few bytes that are synced next, and after which the file has nothing of value: the
+    /// rest of their last sector may become zeros.
+    fn append_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_at(bytes, offset)
+    }
+    /// Releases what [`DiskFile::append_at`] keeps from one call to the next.
+    fn end_appends(&self) {}
     /// Fills `buffer` up to the end of the file. Returns the number of bytes read.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Makes all writes so far durable.

@@ -76,6 +76,14 @@ impl<D: Disk> Disk for QuotaDisk<D> {
         Ok(())
     }
 
+    fn rename(&self, path: &Path, new_path: &Path) -> io::Result<()> {
+        self.inner.rename(path, new_path)?;
+        let mut lengths = self.usage.lengths.lock();
+        let length = lengths.remove(path).unwrap_or(0);
+        lengths.insert(new_path.to_owned(), length);
+        Ok(())
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.inner.sync_dir(dir)
     }

@@ -1,7 +1,7 @@
 //! The format of the log's files. Integers are little-endian.
 //!
 //! ```text
-//! file = file header, frame, frame, ...; zeros or the file's end after the last frame
+//! file = file header, frame, frame, ...; then zeros, or in the last file whatever it held before it was recycled
 //!
 //! file header (64 bytes)                      frame header (88 bytes)
 //!  0  8  magic "PGQHLOG\n"                     0  4  bytes of the frame after this field and the next one
@@ -34,6 +34,8 @@ pub const FILE_HEADER_BYTES: usize = 64;
 pub const FRAME_HEADER_BYTES: usize = 88;
 /// Size of a frame's length and checksum fields, which the length and the checksum do not cover.
 const PREFIX_BYTES: usize = 8;
+/// Offset of the seed in a frame.
+const SEED_OFFSET: usize = 68;
 const FILE_MAGIC: &[u8; 8] = b"PGQHLOG\n";
 const VERSION: u32 = 2;
 /// The format without a seed.
@@ -160,11 +162,20 @@ impl FrameHeader {
             end: Lsn(u64_at(bytes, 40)),
             vdl: Lsn(u64_at(bytes, 48)),
             synced_bytes: u64_at(bytes, 56),
-            seed: ChecksumSeed(u32_at(bytes, 68)),
+            seed: ChecksumSeed(u32_at(bytes, SEED_OFFSET)),
             gaps: u32_at(bytes, 64) as usize,
         };
         let has_room = header.frame_bytes >= header.records_offset();
         (has_room && header.previous_end < header.end && header.epoch.is_some()).then_some(header)
+    }
+
+    /// Returns the offsets in `bytes` at which a frame of a file with `seed` may begin, with the headers there.
+    pub fn candidates(bytes: &[u8], seed: ChecksumSeed) -> impl Iterator<Item = (usize, FrameHeader)> {
+        let stored = seed.0.to_le_bytes();
+        let headers = bytes.windows(FRAME_HEADER_BYTES).enumerate();
+        headers
+            .filter(move |(_, header)| header[SEED_OFFSET..SEED_OFFSET + stored.len()] == stored)
+            .filter_map(|(offset, header)| Some((offset, FrameHeader::parse(header)?)))
     }
 
     /// Returns the offset of the records in the frame.

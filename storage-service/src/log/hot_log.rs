@@ -24,6 +24,7 @@ use super::mend::Hole;
 use super::preallocation::{Preallocation, write_zeros};
 use super::read::Hints;
 use super::recover::{self, FramePlace, LogError, LogFile, PLACE_DISTANCE_BYTES, Recovered, Scan, file_path};
+use super::recycle::remove_spare;
 use crate::abort::AbortOnPanic;
 use crate::disk::{Disk, is_no_space, is_unreadable};
 use crate::metrics::Latency;
@@ -193,6 +194,8 @@ pub struct HotLog {
     pub(super) holds: Mutex<Vec<Weak<Lsn>>>,
     /// Held while the last file is written or closed. Locked before the queue and the contents.
     last_file: Mutex<Preallocation>,
+    /// Whether a trimmed file waits to become the next one. Held while that file is renamed or written, and locked last.
+    pub(super) has_spare: Mutex<bool>,
     observer: OnceLock<Weak<dyn LogObserver>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     pub counters: LogCounters,
@@ -209,6 +212,7 @@ impl HotLog {
             source,
         };
         open.disk.create_dir_all(&open.dir).map_err(dir_error)?;
+        remove_spare(&*open.disk, &open.dir).map_err(dir_error)?;
         let Scan {
             files,
             places,
@@ -250,6 +254,7 @@ impl HotLog {
             holes: Mutex::new(holes),
             holds: Mutex::default(),
             last_file: Mutex::default(),
+            has_spare: Mutex::new(false),
             observer: OnceLock::new(),
             thread: Mutex::new(None),
             counters: LogCounters::default(),
@@ -435,6 +440,7 @@ impl HotLog {
     /// A file cannot be removed.
     pub fn clear(&self) -> io::Result<()> {
         self.drain();
+        self.drop_spare()?;
         self.holes.lock().clear();
         let mut queue = self.queue.lock();
         let mut contents = self.contents.write();
@@ -541,6 +547,7 @@ impl HotLog {
             return Ok(number);
         }
         // The frames may be followed by the remains of a failed write.
+        last.file.end_appends();
         last.file.set_len(last.bytes)?;
         last.file.sync()?;
         match create_file(&*self.disk, &self.dir, self.segment, number + 1, scl) {
@@ -621,7 +628,12 @@ impl HotLog {
         }
         let allocated = self.allocate_ahead(&tail, buffer.len() as u64, &mut preallocation);
         let started = Instant::now();
-        tail.file.write_at(buffer, tail.bytes)?;
+        // Large groups stay in the kernel's cache, from which they are indexed.
+        if buffer.len() < HANDED_OVER_BYTES && tail.bytes + buffer.len() as u64 <= tail.allocated {
+            tail.file.append_at(buffer, tail.bytes)?;
+        } else {
+            tail.file.write_at(buffer, tail.bytes)?;
+        }
         if !self.settings.sync_delay.is_zero() {
             std::thread::sleep(self.settings.sync_delay);
         }
@@ -673,8 +685,9 @@ impl HotLog {
         if file.bytes < self.settings.file_bytes && file.seed != ChecksumSeed::PLAIN {
             return Ok((number, file));
         }
+        file.file.end_appends();
         let number = number + 1;
-        let file = create_file(&*self.disk, &self.dir, self.segment, number, scl)?;
+        let file = self.next_file(number, scl)?;
         self.contents.write().files.insert(number, file.clone());
         Ok((number, file))
     }

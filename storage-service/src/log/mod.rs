@@ -6,6 +6,7 @@
 //! * `recover`: which parts of the files count after a restart, and which are damaged
 //! * `mend`: repair of damaged places with peers' records
 //! * `read`: records in LSN order, single records, runs for peers
+//! * `recycle`: trimmed files as new ones
 //! * `share`: files that are shared with clones
 //! * `trim`: removal of whole files
 //!
@@ -19,6 +20,7 @@ mod preallocation;
 mod read;
 mod recent_syncs;
 mod recover;
+mod recycle;
 mod share;
 mod trim;
 

@@ -53,7 +53,7 @@ pub struct Recovered {
     pub scl: Lsn,
     /// The highest VDL in a frame that counts.
     pub vdl: Lsn,
-    /// Bytes of a torn tail that were cut off.
+    /// Bytes that were cut off after the last frame: a torn tail, or the earlier content of a recycled file.
     pub torn_bytes: u64,
     /// The reason why the segment must not vote.
     pub damage: Option<String>,
@@ -457,7 +457,9 @@ fn goes_on_at(content: &Bytes, seed: ChecksumSeed, bad: usize, is_synced: bool) 
     if content[bad..].iter().all(|byte| *byte == 0) {
         return None;
     }
-    let next = (bad + 1..content.len()).find(|&offset| frame_at(content, seed, offset).is_some());
+    let next = frames_from(content, seed, bad + 1)
+        .next()
+        .map(|(offset, _)| offset);
     match is_synced {
         true => Some(next.unwrap_or(content.len())),
         // The following frames may have been written together with the damaged one, and the disk writes sectors in any
@@ -468,9 +470,17 @@ fn goes_on_at(content: &Bytes, seed: ChecksumSeed, bad: usize, is_synced: bool) 
 
 /// Whether any frame from `next` on was written after the byte at `bad` had been synced.
 fn was_synced(content: &Bytes, seed: ChecksumSeed, next: usize, bad: usize) -> bool {
-    (next..content.len()).any(|offset| {
-        let plausible = FrameHeader::parse(&content[offset..])
-            .is_some_and(|header| header.synced_bytes > bad as u64 && header.synced_bytes <= offset as u64);
-        plausible && frame_at(content, seed, offset).is_some()
-    })
+    frames_from(content, seed, next)
+        .any(|(offset, header)| (bad as u64 + 1..=offset as u64).contains(&header.synced_bytes))
+}
+
+/// Searches for intact frames at any offset from `from` on.
+fn frames_from(
+    content: &Bytes,
+    seed: ChecksumSeed,
+    from: usize,
+) -> impl Iterator<Item = (usize, FrameHeader)> {
+    FrameHeader::candidates(&content[from..], seed)
+        .map(move |(offset, header)| (from + offset, header))
+        .filter(move |(offset, _)| frame_at(content, seed, *offset).is_some())
 }

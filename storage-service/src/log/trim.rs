@@ -52,6 +52,9 @@ impl HotLog {
             .iter()
             .filter_map(|hold| Some(*hold.upgrade()?))
             .fold(needs.own, Lsn::min);
+        if self.disk_pressure() != DiskPressure::Low {
+            self.drop_spare()?;
+        }
         let limits = self.limits();
         let removed = {
             let mut contents = self.contents.write();
@@ -88,7 +91,7 @@ impl HotLog {
             removed
         };
         for file in &removed {
-            self.disk.remove(&file.path)?;
+            self.retire(file)?;
         }
         self.disk.sync_dir(&self.dir)?;
         Ok(removed.len())

@@ -174,7 +174,7 @@ impl Segment {
             tracing::info!(
                 node = %settings.node,
                 bytes = found.torn_bytes,
-                "removed an incomplete write from the end of the log"
+                "removed what followed the log's last frame: an incomplete write, or old content of a recycled file"
             );
         }
         let origin = Instant::now()

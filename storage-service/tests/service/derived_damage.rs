@@ -138,8 +138,7 @@ fn a_node_starts_whatever_file_of_its_page_store_has_rotted() {
     for path in files_below(directory) {
         let name = path.strip_prefix(directory).unwrap();
         let length = fs::metadata(&path).unwrap().len() as usize;
-        let is_needed =
-            !name.to_string_lossy().ends_with(".jnl") && !name.to_string_lossy().contains("blobs");
+        let is_needed = !name.to_string_lossy().contains("blobs");
         if length == 0 || !is_needed {
             continue;
         }

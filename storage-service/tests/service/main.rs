@@ -19,6 +19,7 @@ mod failovers;
 mod hot_log;
 mod large_record;
 mod log_output;
+mod log_recycling;
 mod log_support;
 mod many_segments;
 mod many_volumes;

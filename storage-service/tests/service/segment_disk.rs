@@ -415,6 +415,10 @@ impl Disk for FullDisk {
         RealDisk.remove(path)
     }
 
+    fn rename(&self, path: &Path, new_path: &Path) -> io::Result<()> {
+        RealDisk.rename(path, new_path)
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         RealDisk.sync_dir(dir)
     }

@@ -1,9 +1,10 @@
 //! Conformance tests for page stores. An engine's tests call [`check`] with a function that opens its store.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
+use fjall::AbstractTree;
 use storage_service::derived::store::{
     FjallSettings, FjallStore, MemoryStores, PageStore, Space, StoreBatch, VersionKey,
 };
@@ -143,60 +144,63 @@ fn the_fjall_store_conforms() {
     check(|| FjallStore::open(directory.path(), &settings).unwrap());
 }
 
-fn journals(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    paths
-        .filter(|path| path.extension().is_some_and(|end| end == "jnl"))
-        .collect()
+fn journal_bytes(directory: &Path) -> Vec<u8> {
+    let paths = fs::read_dir(directory)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let journals = paths.filter(|path| path.extension().is_some_and(|end| end == "jnl"));
+    journals.flat_map(|path| fs::read(path).unwrap()).collect()
 }
 
-/// A power failure can leave arbitrary bytes in what was being written. Flushed data must survive this without the
-/// engine's journal.
 #[test]
-fn the_fjall_store_opens_with_what_was_flushed_when_its_journal_is_damaged() {
-    // Distances from the journal's end: a torn last batch, which the engine cuts off by itself, and damage before it.
-    let mut thrown_away = 0;
-    for back in [1, 60, 1_001, 2_002, 3_003, 4_004, 5_005] {
-        let directory = tempfile::tempdir().unwrap();
-        let settings = FjallSettings::default();
+fn the_fjall_store_writes_nothing_to_its_journal_and_large_memtables_out_by_itself() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = FjallSettings {
+        pages_memtable_bytes: 4096,
+        meta_memtable_bytes: 4096,
+        ..FjallSettings::default()
+    };
+    for (space, key) in [(Space::Pages, b"ja"), (Space::Meta, b"jb")] {
         let store = FjallStore::open(directory.path(), &settings).unwrap();
-        for number in 0..100_u32 {
-            put(&store, Space::Meta, &number.to_be_bytes(), 1, b"flushed");
-        }
-        put(&store, Space::Pages, b"fa", 1, b"flushed");
-        store.flush(Space::Pages).unwrap();
-        store.flush(Space::Meta).unwrap();
-        for number in 1000..1100_u32 {
-            put(&store, Space::Meta, &number.to_be_bytes(), 1, b"not flushed");
-        }
+        (1..=50).for_each(|lsn| put(&store, space, key, lsn, &[7; 4096]));
         drop(store);
-        let journal = journals(directory.path()).pop().unwrap();
-        let mut bytes = fs::read(&journal).unwrap();
-        let written = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        bytes[written - back] ^= 0x55;
-        fs::write(&journal, bytes).unwrap();
-        for _ in 0..2 {
-            let store = FjallStore::open(directory.path(), &settings).unwrap();
-            // If the journal is only cut off at the damage, the part before it still counts.
-            thrown_away += usize::from(newest(&store, &1000_u32.to_be_bytes(), 1).is_none());
-            let page = store.view().newest(Space::Pages, b"fa", Lsn(1)).unwrap();
-            assert_eq!(page, Some((Lsn(1), Bytes::from_static(b"flushed"))));
-            for number in 0..100_u32 {
-                let found = newest(&store, &number.to_be_bytes(), 1);
-                assert_eq!(found, Some((1, b"flushed".to_vec())), "{number}, {back}");
-            }
-            // Later commits are visible and persist.
-            let at = journals(directory.path()).len() as u64 + 1;
-            put(&store, Space::Meta, &7_u32.to_be_bytes(), at, b"later");
-            assert_eq!(
-                newest(&store, &7_u32.to_be_bytes(), at),
-                Some((at, b"later".to_vec()))
-            );
-            store.flush(Space::Meta).unwrap();
-        }
-        let store = FjallStore::open(directory.path(), &settings).unwrap();
-        assert!(newest(&store, &7_u32.to_be_bytes(), 9).is_some_and(|(_, value)| value == b"later"));
+        assert!(journal_bytes(directory.path()).iter().all(|byte| *byte == 0));
+        let view = FjallStore::open(directory.path(), &settings).unwrap().view();
+        let kept: Vec<_> = view
+            .versions(space, b"j", b"k")
+            .map(|version| version.unwrap().lsn.0)
+            .collect();
+        assert!(kept.len() >= 50 - 4, "at most four memtables wait: {kept:?}");
+        assert!(kept.iter().copied().eq(1..=kept.len() as u64), "{kept:?}");
     }
-    assert!(thrown_away > 0, "the engine refused none of the damaged journals");
+}
+
+/// Earlier builds have used the engine's journal, which is never rotated now.
+#[test]
+fn an_old_journal_does_not_bring_back_what_the_fjall_store_has_deleted() {
+    let directory = tempfile::tempdir().unwrap();
+    let open = || FjallStore::open(directory.path(), &FjallSettings::default()).unwrap();
+    drop(open());
+    let with_engine = |work: &dyn Fn(&fjall::Keyspace)| {
+        let database = fjall::Database::builder(directory.path()).open().unwrap();
+        work(&database.keyspace("meta", Default::default).unwrap());
+    };
+    with_engine(&|meta| {
+        meta.insert(VersionKey::stored(b"oa", Lsn(1)), "flushed").unwrap();
+        meta.rotate_memtable_and_wait().unwrap();
+    });
+    assert!(journal_bytes(directory.path()).iter().any(|byte| *byte != 0));
+    let store = open();
+    assert_eq!(newest(&store, b"oa", 1), Some((1, b"flushed".to_vec())));
+    let mut batch = StoreBatch::default();
+    let (key, lsn) = (b"oa".to_vec(), Lsn(1));
+    batch.delete(Space::Meta, &VersionKey { key, lsn });
+    store.commit(batch).unwrap();
+    store.flush(Space::Meta).unwrap();
+    drop(store);
+    with_engine(&|meta| {
+        meta.tree.major_compact(u64::MAX, u64::MAX).unwrap();
+        assert_eq!(meta.approximate_len(), 0, "not even the deletion is left");
+    });
+    assert_eq!(newest(&open(), b"oa", 1), None);
 }

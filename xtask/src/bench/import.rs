@@ -15,8 +15,7 @@ use crate::report;
 
 /// The pgbench scale for one gigabyte.
 const SCALE_PER_GB: f64 = 67.0;
-/// Peak disk space, in GB for each GB of such a cluster: the cluster itself, and six copies that compress well, with
-/// the stores' journals.
+/// Peak disk space, in GB for each GB of such a cluster: the cluster itself, and six copies that compress well.
 const DISK_SHARE: f64 = 5.0;
 
 /// Returns a stopped cluster with pgbench's tables, which its next start imports.

@@ -42,7 +42,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         rig.server.stop(ShutdownMode::Fast)
     })?;
     rig.server.start()?;
-    let live = megabytes_without(&rig, &["log", "*.jnl"])?;
+    let live = store_megabytes(&rig)?;
     let mut largest: f64 = 0.0;
     for round in 1..=ROUNDS {
         psql(&rig.server, &format!("{update} AND random() < 0.5"))?;
@@ -54,20 +54,13 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         largest = largest.max(size);
     }
     figures.compare("rewrite_store", settled_megabytes(&rig)?, live, "MB")?;
-    figures.compare("rewrite_store_largest", largest, live, "MB")?;
-    figures.compare(
-        "rewrite_store_with_journal",
-        megabytes_without(&rig, &["log"])?,
-        live,
-        "MB",
-    )
+    figures.compare("rewrite_store_largest", largest, live, "MB")
 }
 
-/// Returns the disk space of the first node, apart from files and directories with these names.
-fn megabytes_without(rig: &Rig, patterns: &[&str]) -> Result<f64> {
+/// Returns the disk space of the first node, apart from its log.
+fn store_megabytes(rig: &Rig) -> Result<f64> {
     let mut du = Command::new("du");
-    du.args(["--summarize", "--block-size=1"])
-        .args(patterns.iter().map(|pattern| format!("--exclude={pattern}")));
+    du.args(["--summarize", "--block-size=1", "--exclude=log"]);
     du.arg(rig.nodes[0].data());
     // It fails if a file is removed just then.
     Ok(first_number(&mut du).or_else(|_| first_number(&mut du))? / 1e6)
@@ -76,7 +69,7 @@ fn megabytes_without(rig: &Rig, patterns: &[&str]) -> Result<f64> {
 fn settled_megabytes(rig: &Rig) -> Result<f64> {
     let mut before = 0.0;
     loop {
-        let size = megabytes_without(rig, &["log", "*.jnl"])?;
+        let size = store_megabytes(rig)?;
         if (size - before).abs() < 1.0 {
             return Ok(size);
         }

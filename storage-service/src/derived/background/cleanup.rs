@@ -142,6 +142,9 @@ impl Leftovers {
             }
         }
         deletions.flush()?;
+        if self.next.is_none() {
+            engine.store.flush(Space::Pages)?;
+        }
         Ok(self.next.is_some())
     }
 }

@@ -248,7 +248,10 @@ fn round(engine: &Arc<Engine>, target: Mark, activity: &Activity) -> Result<(), 
     cleanup::delete_superseded(engine, superseded.into_iter().flatten().collect())?;
     cleanup::delete_old_metadata(engine, &metas, target.lsn)?;
     revoke_expensive_pins(engine);
-    cleanup::delete_hidden(engine, target.lsn)
+    cleanup::delete_hidden(engine, target.lsn)?;
+    // After a restart, deletions that were lost would be repeated only when their pages change again.
+    engine.store.flush(Space::Pages)?;
+    Ok(engine.store.flush(Space::Meta)?)
 }
 
 /// Revokes the pins of readers at old positions if too much is kept for them, on disk or in memory.

@@ -41,8 +41,7 @@ impl StoredPage {
         }
     }
 
-    /// Returns the stored form. An image is compressed here, once: the store's engine would do it for its journal and again
-    /// for its files.
+    /// Returns the stored form. An image is compressed here, so that it is small in the store's memtables and caches, too.
     ///
     /// ```text
     /// 1 | crc32c of the page, LE u32 | page, 8192 bytes

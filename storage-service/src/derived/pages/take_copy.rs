@@ -46,6 +46,7 @@ pub fn take_copy(engine: &Engine, key: PageKey, copy: &Page, at: Lsn) -> Result<
     let image = StoredPage::from_page(Box::new(*copy));
     batch.put(Space::Pages, &key.to_bytes(), at, image.to_bytes());
     engine.store.commit(batch)?;
+    engine.store.flush(Space::Pages)?;
     let mended = BuiltPage {
         page: image,
         version: Some(at),

@@ -1,20 +1,20 @@
 //! A page store on fjall, an LSM tree that keeps large values in separate files, so that compaction moves keys but not
-//! page images. The images come compressed, so the engine compresses neither these files nor its journal. A store
-//! keeps the settings for its files from its creation, so those of earlier versions still try to compress.
+//! page images. The images come compressed, so the engine does not compress these files. A store keeps the settings for
+//! its files from its creation, so those of earlier versions still try to compress.
 //!
-//! The engine's journal is needed only for data that has not been flushed, and nothing depends on such data. A journal
-//! that was damaged by a power failure, so that the engine does not open it, is therefore replaced with an empty one.
+//! The engine's journal is not used. It would hold a second copy of everything that has not been flushed, and nothing depends
+//! on such data: the log has it. So commits go straight to the memtables, and the store does the rest of what
+//! `WriteBatch::commit` does (fjall 3.1.13): it numbers and publishes them, rotates memtables, and holds up writers.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use fjall::{
-    CompressionType, Database, Guard, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode,
-    Readable, Snapshot,
+    AbstractTree, CompressionType, Database, Guard, Keyspace, KeyspaceCreateOptions, KvSeparationOptions,
+    PersistMode, Readable, Snapshot,
 };
 use parking_lot::{Mutex, RwLock};
 use types::Lsn;
@@ -32,8 +32,6 @@ pub struct FjallSettings {
     pub pages_memtable_bytes: u64,
     /// The same for metadata.
     pub meta_memtable_bytes: u64,
-    /// Maximum size of the engine's own journal on disk. The engine requires at least 64 MiB.
-    pub journal_bytes: u64,
     /// Maximum number of open files.
     pub open_files: usize,
     /// Size of the files that hold page images.
@@ -48,7 +46,6 @@ impl Default for FjallSettings {
             cache_bytes: 16 << 20,
             pages_memtable_bytes: 16 << 20,
             meta_memtable_bytes: 4 << 20,
-            journal_bytes: 96 << 20,
             open_files: 128,
             value_file_bytes: 64 << 20,
             garbage_share: 0.33,
@@ -57,10 +54,13 @@ impl Default for FjallSettings {
 }
 
 /// Number of engine threads that write out memtables and compact. With more than one, the first one spins while another
-/// compacts (fjall 3.1.13, `worker_pool.rs`). The memtables that a single thread has not written out yet are bounded
-/// anyway, because the store rotates them itself and the engine holds up writers at four.
+/// compacts (fjall 3.1.13, `worker_pool.rs`).
 const THREADS: usize = 1;
-/// How often to check whether a flush is done.
+/// Commits wait while a space has this many memtables to write out, or this many runs to compact in level 0. These are the
+/// engine's own limits (`Keyspace::local_backpressure`).
+const MOST_SEALED_MEMTABLES: usize = 4;
+const MOST_RUNS: usize = 30;
+/// How often to check the progress of the engine's thread.
 const FLUSH_POLL: Duration = Duration::from_millis(2);
 
 /// Size below which values stay in the tree: markers. The smallest compressed image is larger.
@@ -71,13 +71,13 @@ pub struct FjallStore {
     directory: PathBuf,
     /// Shared by commits, and held exclusively while a snapshot is made.
     commits: RwLock<()>,
+    /// Held while memtables are changed or rotated, so that no commit is split between two of them.
+    memtables: Mutex<()>,
     collector: Mutex<Collector>,
     database: Database,
     pages: Keyspace,
     meta: Keyspace,
-    /// Bytes of page images since the last rotation of their memtable.
-    pages_bytes: AtomicUsize,
-    pages_memtable_bytes: usize,
+    settings: FjallSettings,
 }
 
 impl From<fjall::Error> for StoreError {
@@ -118,45 +118,33 @@ impl FjallStore {
     /// # Errors
     /// The directory cannot be used or holds something else.
     pub fn open(directory: &Path, settings: &FjallSettings) -> Result<FjallStore, StoreError> {
-        let open = || {
-            Database::builder(directory)
-                .cache_size(settings.cache_bytes)
-                .max_journaling_size(settings.journal_bytes)
-                .journal_compression(CompressionType::None)
-                .max_cached_files(Some(settings.open_files))
-                .worker_threads(THREADS)
-                .open()
-        };
-        let database = match open() {
-            Err(fjall::Error::JournalRecovery(error)) => {
-                tracing::warn!(?error, directory = %directory.display(), "the journal is damaged, continuing with what was flushed");
-                empty_journal(directory).map_err(fjall::Error::Io)?;
-                open()?
-            }
-            other => other?,
-        };
+        if directory.join("version").exists() {
+            // Earlier builds have used the journal. Its replay would bring back what was deleted since.
+            empty_journal(directory).map_err(fjall::Error::Io)?;
+        }
+        let database = Database::builder(directory)
+            .cache_size(settings.cache_bytes)
+            .max_cached_files(Some(settings.open_files))
+            .worker_threads(THREADS)
+            .open()?;
         let separation = KvSeparationOptions::default()
             .compression(CompressionType::None)
             .separation_threshold(SEPARATION_THRESHOLD_BYTES)
             .file_target_size(settings.value_file_bytes)
             .staleness_threshold(settings.garbage_share);
         let pages = database.keyspace("pages", || {
-            KeyspaceCreateOptions::default()
-                .max_memtable_size(settings.pages_memtable_bytes)
-                .with_kv_separation(Some(separation))
+            KeyspaceCreateOptions::default().with_kv_separation(Some(separation))
         })?;
-        let meta = database.keyspace("meta", || {
-            KeyspaceCreateOptions::default().max_memtable_size(settings.meta_memtable_bytes)
-        })?;
+        let meta = database.keyspace("meta", KeyspaceCreateOptions::default)?;
         Ok(FjallStore {
             directory: directory.to_owned(),
             commits: RwLock::default(),
+            memtables: Mutex::default(),
             collector: Mutex::new(Collector::new(settings)),
             database,
             pages,
             meta,
-            pages_bytes: AtomicUsize::new(0),
-            pages_memtable_bytes: usize::try_from(settings.pages_memtable_bytes).unwrap_or(usize::MAX),
+            settings: settings.clone(),
         })
     }
 
@@ -167,28 +155,53 @@ impl FjallStore {
         }
     }
 
-    /// Has the memtable of page images written out once it is large.
-    fn rotate_when_large(&self, more: usize) -> Result<(), StoreError> {
-        let bytes = self.pages_bytes.fetch_add(more, Ordering::Relaxed) + more;
-        if bytes >= self.pages_memtable_bytes {
-            self.pages_bytes.store(0, Ordering::Relaxed);
-            self.pages.rotate_memtable()?;
+    /// Puts a batch into the memtables, and has those written out that are large then.
+    fn apply(&self, batch: StoreBatch) -> Result<(), StoreError> {
+        let _memtables = self.memtables.lock();
+        let sequence_number = self.database.supervisor.seqno.next();
+        for (space, key, value) in batch.changes {
+            let tree = &self.keyspace(space).tree;
+            match value {
+                Some(value) => tree.insert(key, value, sequence_number),
+                None => tree.remove(key, sequence_number),
+            };
+        }
+        self.database.supervisor.snapshot_tracker.publish(sequence_number);
+        for (keyspace, most_bytes) in [
+            (&self.pages, self.settings.pages_memtable_bytes),
+            (&self.meta, self.settings.meta_memtable_bytes),
+        ] {
+            if keyspace.tree.active_memtable().size() >= most_bytes {
+                keyspace.rotate_memtable()?;
+            }
         }
         Ok(())
     }
+
+    /// Waits for the engine's thread as long as `is_behind`. Fails if the engine has failed, because that thread has then ended.
+    fn wait_while(&self, is_behind: impl Fn() -> bool) -> Result<(), StoreError> {
+        loop {
+            // With an empty journal, this only reports a failure.
+            self.database.persist(PersistMode::Buffer)?;
+            if !is_behind() {
+                return Ok(());
+            }
+            std::thread::sleep(FLUSH_POLL);
+        }
+    }
 }
 
-/// Replaces the engine's journal with an empty one. Flushed data does not need the journal. Without any journal,
-/// however, the engine takes the database for a new one: it restarts its count of commits and sees none of the flushed
-/// data (fjall 3.1.13, `Database::recover`).
+/// Replaces the engine's journal with an empty one. Without any journal, the engine would restart its count
+/// of commits and see none of the flushed data (fjall 3.1.13, `Database::recover`).
 pub(super) fn empty_journal(directory: &Path) -> io::Result<()> {
+    let empty = directory.join("0.jnl");
+    fs::File::create(&empty)?.sync_all()?;
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|end| end == "jnl") {
+        if path != empty && path.extension().is_some_and(|end| end == "jnl") {
             fs::remove_file(path)?;
         }
     }
-    fs::File::create(directory.join("0.jnl"))?.sync_all()?;
     fs::File::open(directory)?.sync_all()
 }
 
@@ -202,34 +215,25 @@ impl PageStore for FjallStore {
     }
 
     fn commit(&self, batch: StoreBatch) -> Result<(), StoreError> {
-        if !batch.is_empty() {
-            let pages = batch.changes.iter().filter(|(space, ..)| *space == Space::Pages);
-            let pages = pages
-                .map(|(_, key, value)| key.len() + value.as_ref().map_or(0, Bytes::len))
-                .sum();
-            let _no_snapshot = self.commits.read();
-            let mut changes = self.database.batch();
-            for (space, key, value) in batch.changes {
-                match value {
-                    Some(value) => changes.insert(self.keyspace(space), key, value),
-                    None => changes.remove(self.keyspace(space), key),
-                }
-            }
-            changes.commit()?;
-            self.rotate_when_large(pages)?;
+        if batch.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let _no_snapshot = self.commits.read();
+        let is_behind = |keyspace: &Keyspace| {
+            keyspace.sealed_memtable_count() >= MOST_SEALED_MEMTABLES
+                || keyspace.tree.l0_run_count() >= MOST_RUNS
+        };
+        self.wait_while(|| is_behind(&self.pages) || is_behind(&self.meta))?;
+        self.apply(batch)
     }
 
     fn flush(&self, space: Space) -> Result<(), StoreError> {
         let keyspace = self.keyspace(space);
-        keyspace.rotate_memtable()?;
-        while keyspace.sealed_memtable_count() > 0 {
-            // This call returns an error if the engine has failed. Its threads have then ended, and nothing more is
-            // written out.
-            self.database.persist(PersistMode::Buffer)?;
-            std::thread::sleep(FLUSH_POLL);
+        {
+            let _memtables = self.memtables.lock();
+            keyspace.rotate_memtable()?;
         }
+        self.wait_while(|| keyspace.sealed_memtable_count() > 0)?;
         // The engine syncs each value file, but not its directory entry (lsm-tree 3.1.10, `BlobTree`).
         let values = keyspace.path().join("blobs");
         match fs::File::open(values).and_then(|directory| directory.sync_all()) {
@@ -257,10 +261,7 @@ impl PageStore for FjallStore {
     }
 
     fn disk_bytes(&self) -> u64 {
-        // If the size of the journal cannot be determined, the rest is still worth reporting.
-        self.database
-            .disk_space()
-            .unwrap_or_else(|_| self.pages.disk_space() + self.meta.disk_space())
+        self.pages.disk_space() + self.meta.disk_space()
     }
 }
 

@@ -1,8 +1,8 @@
 //! The versioned key-value store below the derived state: page images and metadata by (key, LSN).
 //!
 //! The trait is small so that engines can be compared; conformance tests check what each must do. Guarantees: a
-//! commit is applied completely or not at all, even in a crash. The commits to one space survive a crash in order,
-//! including all that were made before a [`PageStore::flush`] of the space. A view sees a single moment. The store
+//! commit to one space is applied completely or not at all, even in a crash. The commits to one space survive a crash or a
+//! close in order, including all that were made before a [`PageStore::flush`] of the space. A view sees a single moment. The store
 //! knows neither what its values mean nor which versions may still be requested.
 
 mod fjall_garbage;

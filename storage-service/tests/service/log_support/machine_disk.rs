@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use storage_service::disk::{Disk, DiskFile};
+use storage_service::disk::{Disk, DiskFile, Room};
 
 /// The way in which a sync fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +33,7 @@ struct Machine {
     durable_names: HashMap<PathBuf, Arc<Mutex<Content>>>,
     next_sync: Option<SyncFault>,
     next_dir_sync_fails: bool,
+    room: Option<Room>,
 }
 
 #[derive(Default)]
@@ -74,6 +75,10 @@ impl MachineDisk {
 
     pub fn fail_next_dir_sync(&self) {
         self.0.lock().next_dir_sync_fails = true;
+    }
+
+    pub fn set_room(&self, room: Room) {
+        self.0.lock().room = Some(room);
     }
 
     /// Stops and starts the machine. Everything that was not durable is lost.
@@ -119,6 +124,13 @@ impl Disk for MachineDisk {
         removed.map(|_| ()).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    fn rename(&self, path: &Path, new_path: &Path) -> io::Result<()> {
+        let mut machine = self.0.lock();
+        let content = machine.names.remove(path).ok_or(io::ErrorKind::NotFound)?;
+        machine.names.insert(new_path.to_owned(), content);
+        Ok(())
+    }
+
     fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
         let mut machine = self.0.lock();
         if std::mem::take(&mut machine.next_dir_sync_fails) {
@@ -134,6 +146,10 @@ impl Disk for MachineDisk {
 
     fn replace(&self, _path: &Path, _content: &[u8]) -> io::Result<()> {
         unreachable!("a log has no small files")
+    }
+
+    fn room(&self, _path: &Path) -> Option<Room> {
+        self.0.lock().room
     }
 }
 

@@ -31,6 +31,10 @@ impl Disk for SlowDisk {
         self.0.remove(path)
     }
 
+    fn rename(&self, path: &Path, new_path: &Path) -> io::Result<()> {
+        self.0.rename(path, new_path)
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.0.sync_dir(dir)
     }

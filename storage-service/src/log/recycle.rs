@@ -1,0 +1,90 @@
+//! Makes the log's next file out of a trimmed one.
+//!
+//! Such a file has its blocks already, so it needs no zeros ahead of the frames, and no sync has to wait for the file system's
+//! journal. Its earlier frames do not count, because they have another seed: to recovery, they are a torn tail.
+//!
+//! ```text
+//!  0005.log ──trim──▶ spare ──new header, synced──▶ 000a.log
+//! ```
+//! Invariant: a file that is full has none of its earlier content. The spare is cut to the size at which a file is closed.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use types::Lsn;
+
+use super::frame::{ChecksumSeed, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader};
+use super::hot_log::{HotLog, create_file};
+use super::recover::{LogFile, file_path};
+use super::trim::DiskPressure;
+use crate::disk::Disk;
+
+const SPARE: &str = "spare";
+
+impl HotLog {
+    /// Takes a trimmed file out of the log. It becomes the spare if there is none and the disk has room, unless a reader or a
+    /// clone still uses it. The caller syncs the directory.
+    pub(super) fn retire(&self, file: &LogFile) -> io::Result<()> {
+        let is_unused = Arc::strong_count(&file.file) == 1 && !self.disk.is_linked(&file.path)?;
+        if is_unused && self.disk_pressure() == DiskPressure::Low {
+            let mut has_spare = self.has_spare.lock();
+            let spare = self.dir.join(SPARE);
+            if !*has_spare && self.disk.rename(&file.path, &spare).is_ok() {
+                // The file must not come back under its old name with a new header.
+                self.disk.sync_dir(&self.dir)?;
+                *has_spare = true;
+                return Ok(());
+            }
+        }
+        self.disk.remove(&file.path)
+    }
+
+    /// Frees the space of the spare, if there is one.
+    pub(super) fn drop_spare(&self) -> io::Result<()> {
+        let mut has_spare = self.has_spare.lock();
+        match std::mem::take(&mut *has_spare) {
+            true => remove_spare(&*self.disk, &self.dir),
+            false => Ok(()),
+        }
+    }
+
+    /// Durably creates a file without frames, from the spare if there is one.
+    pub(super) fn next_file(&self, number: u64, begun_at: Lsn) -> io::Result<LogFile> {
+        let mut has_spare = self.has_spare.lock();
+        if !*has_spare {
+            return create_file(&*self.disk, &self.dir, self.segment, number, begun_at);
+        }
+        let (spare, path) = (self.dir.join(SPARE), file_path(&self.dir, number));
+        let header = FileHeader {
+            number,
+            segment: self.segment,
+            begun_at,
+            seed: ChecksumSeed::random(),
+        };
+        let file = self.disk.open(&spare, false)?;
+        let allocated = file.size()?.min(self.settings.file_bytes);
+        file.set_len(allocated)?;
+        // A damaged header is made again from the first frame, so that must not be an earlier one.
+        file.write_at(&[&header.to_bytes()[..], &[0; FRAME_HEADER_BYTES]].concat(), 0)?;
+        file.sync()?;
+        self.disk.rename(&spare, &path)?;
+        *has_spare = false;
+        self.disk.sync_dir(&self.dir)?;
+        Ok(LogFile {
+            file: self.disk.open(&path, false)?,
+            path: path.into(),
+            seed: header.seed,
+            bytes: FILE_HEADER_BYTES as u64,
+            allocated,
+        })
+    }
+}
+
+/// Removes the spare of the log in `dir`, if there is one.
+pub(super) fn remove_spare(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    match disk.remove(&dir.join(SPARE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
