@@ -39,7 +39,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Creates an empty segment that will grow to `needed_bytes`. Blocks.
+    /// Creates an empty segment that will get `needed_bytes` of pages. Blocks.
     ///
     /// # Errors
     /// `NoSpace` if the node is draining or has too little room, or the disk fails.
@@ -49,7 +49,13 @@ impl Segments {
         needed_bytes: u64,
         is_drill: bool,
     ) -> Result<SegmentId, NoAnswer> {
-        self.check_room(needed_bytes)?;
+        // A copy of pages is of no use without room for the log that follows them.
+        let log_bytes = if needed_bytes > 0 {
+            self.config.log.file_bytes
+        } else {
+            0
+        };
+        self.check_room(needed_bytes.saturating_add(log_bytes))?;
         self.add(label, |dir, segment| {
             if is_drill {
                 self.disk().replace(&dir.join(DRILL_FILE), &[])?;
