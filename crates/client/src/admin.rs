@@ -31,7 +31,7 @@ impl NodeAdmin {
         })
     }
 
-    /// Creates an empty segment that will grow to `needed_bytes`. Every call creates another one.
+    /// Creates an empty segment that will get `needed_bytes` of pages. Every call creates another one.
     ///
     /// # Errors
     /// The call fails, or the node refuses with `NoSpace` because it is draining or has too little room.
