@@ -67,7 +67,7 @@ pub(super) struct LogFile {
     pub seed: ChecksumSeed,
     /// Length of the header and the frames, which are all synced.
     pub bytes: u64,
-    /// Length of the file. There may be zeros after the frames.
+    /// Length of the file. After the frames there may be zeros, or the earlier content of a recycled file.
     pub allocated: u64,
 }
 
