@@ -14,6 +14,7 @@ use crate::ports::free_ports;
 use crate::scratch::Scratch;
 use crate::sql;
 use crate::status::NodeStatus;
+use crate::watchdog::Watchdog;
 
 /// Differences from the default cluster.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +27,8 @@ pub struct Plan {
     pub settings: Settings,
     /// Whether nodes and servers communicate without TLS and tokens.
     pub plain: bool,
+    /// How long the cluster may exist before its test counts as hung. By default 15 minutes, or three hours at full length.
+    pub time_limit: Option<Duration>,
 }
 
 /// Six nodes and a place for a server. All processes are killed on drop.
@@ -37,6 +40,7 @@ pub struct Cluster {
     certificates: Option<Certificates>,
     processes: Vec<Option<Child>>,
     computes: u32,
+    _watchdog: Watchdog,
     // Last, so that it is deleted after everything has been killed.
     _scratch: Scratch,
 }
@@ -99,6 +103,7 @@ impl Cluster {
             account,
         };
         Cluster {
+            _watchdog: Watchdog::start(scratch.path(), plan.time_limit),
             layout,
             processes: nodes.iter().map(|_| None).collect(),
             nodes,

@@ -24,6 +24,7 @@ pub mod sql;
 pub mod status;
 pub mod volume;
 pub mod wal_files;
+mod watchdog;
 
 use std::time::{Duration, Instant};
 

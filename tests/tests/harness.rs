@@ -113,6 +113,25 @@ fn a_test_leaves_no_system_v_segment_behind() {
 }
 
 #[test]
+fn a_test_that_hangs_fails_and_shows_what_its_processes_were_doing() {
+    let plan = Plan {
+        time_limit: Some(Duration::from_secs(15)),
+        ..Plan::default()
+    };
+    let cluster = Cluster::stopped("hung", plan);
+    cluster.make_stock_cluster(&[]);
+    cluster.start_server();
+    let root = cluster.layout.root.clone();
+    assert!(cluster.connect().batch_execute("SELECT pg_sleep(600)").is_err());
+    assert_notices("a hang", || drop(cluster));
+    let report = std::fs::read_to_string(root.join("processes.txt")).unwrap();
+    std::fs::remove_dir_all(root).unwrap();
+    let sleeper = report.lines().find(|line| line.contains(" SELECT"));
+    assert!(sleeper.is_some_and(|line| line.contains("postgres")), "{report}");
+    assert!(report.contains("(sleeping)"), "{report}");
+}
+
+#[test]
 fn pages_behind_a_truncation_come_back_as_zeros() {
     let mut fork = Fork::default();
     for block in 0..300 {

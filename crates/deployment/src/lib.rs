@@ -36,7 +36,9 @@ pub use layout::{DeploymentLayout, NODE_NAMES};
 pub use node::{NodeFlags, NodeProcess, six_nodes, start_embedded};
 pub use packages::{RELEASE_TEST_DISKS, bare_root_archive, package_directory};
 pub use postgres_source::{PostgresSource, extension_source, pg_isolation_regress, pg_regress};
-pub use process::{descendants, is_alive, is_alive_as, kill, wait_until_gone, wait_until_reaped};
+pub use process::{
+    all_processes, descendants, is_alive, is_alive_as, kill, wait_until_gone, wait_until_reaped,
+};
 pub use root::as_root;
 pub use rustix::process::Signal;
 pub use seaweedfs::{SEAWEEDFS_VERSION, seaweedfs, seaweedfs_directory};

@@ -27,21 +27,17 @@ pub fn is_alive_as(pid: u32, name: &str) -> bool {
     name_and_state(pid).is_some_and(|(found, state, _)| found == name && state != 'Z' && state != 'X')
 }
 
+/// Returns the IDs of the machine's processes.
+pub fn all_processes() -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
 /// Returns all descendants of the process, without the process itself.
 pub fn descendants(pid: u32) -> Vec<u32> {
-    let mut parents = Vec::new();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let Some(found) = entry
-            .file_name()
-            .to_str()
-            .and_then(|name| name.parse::<u32>().ok())
-        else {
-            continue;
-        };
-        if let Some((_, _, parent)) = name_and_state(found) {
-            parents.push((found, parent));
-        }
-    }
+    let parents: Vec<(u32, u32)> = all_processes()
+        .filter_map(|found| Some((found, name_and_state(found)?.2)))
+        .collect();
     let mut family = vec![pid];
     let mut next = 0;
     while next < family.len() {

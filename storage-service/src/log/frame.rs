@@ -81,6 +81,16 @@ pub enum FileHeaderError {
 }
 
 impl FileHeader {
+    /// Returns the header of a new file, with a seed of its own.
+    pub fn new(segment: SegmentId, number: u64, begun_at: Lsn) -> FileHeader {
+        FileHeader {
+            number,
+            segment,
+            begun_at,
+            seed: ChecksumSeed::random(),
+        }
+    }
+
     pub fn to_bytes(self) -> [u8; FILE_HEADER_BYTES] {
         let mut bytes = [0; FILE_HEADER_BYTES];
         bytes[..8].copy_from_slice(FILE_MAGIC);

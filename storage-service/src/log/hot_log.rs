@@ -24,7 +24,7 @@ use super::mend::Hole;
 use super::preallocation::{Preallocation, write_zeros};
 use super::read::Hints;
 use super::recover::{self, FramePlace, LogError, LogFile, PLACE_DISTANCE_BYTES, Recovered, Scan, file_path};
-use super::recycle::remove_spare;
+use super::recycle::remove_recycled;
 use crate::abort::AbortOnPanic;
 use crate::disk::{Disk, is_no_space, is_unreadable};
 use crate::metrics::Latency;
@@ -35,6 +35,8 @@ const MAX_QUEUED_BYTES: usize = 32 << 20;
 const MAX_WRITE_BYTES: usize = 8 << 20;
 /// Size from which a group is left to the writer thread, so that its connection can receive the next one meanwhile.
 const HANDED_OVER_BYTES: usize = 64 << 10;
+/// Size from which a group is written through the kernel's cache, so that indexing need not read it back from the disk.
+const CACHED_WRITE_BYTES: usize = 64 << 10;
 /// Capacity of the write buffer to keep between writes.
 const KEPT_BUFFER_BYTES: usize = 1 << 20;
 /// Bytes to write, and remove again, to check whether a full disk has room.
@@ -195,7 +197,7 @@ pub struct HotLog {
     /// Held while the last file is written or closed. Locked before the queue and the contents.
     last_file: Mutex<Preallocation>,
     /// Whether a trimmed file waits to become the next one. Held while that file is renamed or written, and locked last.
-    pub(super) has_spare: Mutex<bool>,
+    pub(super) has_recycled: Mutex<bool>,
     observer: OnceLock<Weak<dyn LogObserver>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     pub counters: LogCounters,
@@ -212,7 +214,7 @@ impl HotLog {
             source,
         };
         open.disk.create_dir_all(&open.dir).map_err(dir_error)?;
-        remove_spare(&*open.disk, &open.dir).map_err(dir_error)?;
+        remove_recycled(&*open.disk, &open.dir).map_err(dir_error)?;
         let Scan {
             files,
             places,
@@ -254,7 +256,7 @@ impl HotLog {
             holes: Mutex::new(holes),
             holds: Mutex::default(),
             last_file: Mutex::default(),
-            has_spare: Mutex::new(false),
+            has_recycled: Mutex::new(false),
             observer: OnceLock::new(),
             thread: Mutex::new(None),
             counters: LogCounters::default(),
@@ -440,7 +442,7 @@ impl HotLog {
     /// A file cannot be removed.
     pub fn clear(&self) -> io::Result<()> {
         self.drain();
-        self.drop_spare()?;
+        self.drop_recycled()?;
         self.holes.lock().clear();
         let mut queue = self.queue.lock();
         let mut contents = self.contents.write();
@@ -628,8 +630,7 @@ impl HotLog {
         }
         let allocated = self.allocate_ahead(&tail, buffer.len() as u64, &mut preallocation);
         let started = Instant::now();
-        // Large groups stay in the kernel's cache, from which they are indexed.
-        if buffer.len() < HANDED_OVER_BYTES && tail.bytes + buffer.len() as u64 <= tail.allocated {
+        if buffer.len() < CACHED_WRITE_BYTES && tail.bytes + buffer.len() as u64 <= tail.allocated {
             tail.file.append_at(buffer, tail.bytes)?;
         } else {
             tail.file.write_at(buffer, tail.bytes)?;
@@ -724,12 +725,7 @@ pub(super) fn create_file(
 ) -> io::Result<LogFile> {
     let path = file_path(dir, number);
     let file = disk.open(&path, true)?;
-    let header = FileHeader {
-        number,
-        segment,
-        begun_at,
-        seed: ChecksumSeed::random(),
-    };
+    let header = FileHeader::new(segment, number, begun_at);
     file.set_len(0)?;
     file.write_at(&header.to_bytes(), 0)?;
     file.sync()?;

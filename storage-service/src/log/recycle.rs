@@ -4,9 +4,9 @@
 //! journal. Its earlier frames do not count, because they have another seed: to recovery, they are a torn tail.
 //!
 //! ```text
-//!  0005.log ──trim──▶ spare ──new header, synced──▶ 000a.log
+//!  0005.log ──trim──▶ recycled ──new header, synced──▶ 000a.log
 //! ```
-//! Invariant: a file that is full has none of its earlier content. The spare is cut to the size at which a file is closed.
+//! Invariant: a file that is full has none of its earlier content. The recycled file is cut to the size at which a file is closed.
 
 use std::io;
 use std::path::Path;
@@ -14,62 +14,58 @@ use std::sync::Arc;
 
 use types::Lsn;
 
-use super::frame::{ChecksumSeed, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader};
+use super::frame::{FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader};
 use super::hot_log::{HotLog, create_file};
 use super::recover::{LogFile, file_path};
 use super::trim::DiskPressure;
 use crate::disk::Disk;
 
-const SPARE: &str = "spare";
+/// The name of a trimmed file until it is used again.
+const RECYCLED: &str = "recycled";
 
 impl HotLog {
-    /// Takes a trimmed file out of the log. It becomes the spare if there is none and the disk has room, unless a reader or a
-    /// clone still uses it. The caller syncs the directory.
+    /// Takes a trimmed file out of the log. It is kept for recycling if no other is and the disk has room, unless a reader or
+    /// a clone still uses it. The caller syncs the directory.
     pub(super) fn retire(&self, file: &LogFile) -> io::Result<()> {
         let is_unused = Arc::strong_count(&file.file) == 1 && !self.disk.is_linked(&file.path)?;
         if is_unused && self.disk_pressure() == DiskPressure::Low {
-            let mut has_spare = self.has_spare.lock();
-            let spare = self.dir.join(SPARE);
-            if !*has_spare && self.disk.rename(&file.path, &spare).is_ok() {
+            let mut has_recycled = self.has_recycled.lock();
+            let recycled = self.dir.join(RECYCLED);
+            if !*has_recycled && self.disk.rename(&file.path, &recycled).is_ok() {
                 // The file must not come back under its old name with a new header.
                 self.disk.sync_dir(&self.dir)?;
-                *has_spare = true;
+                *has_recycled = true;
                 return Ok(());
             }
         }
         self.disk.remove(&file.path)
     }
 
-    /// Frees the space of the spare, if there is one.
-    pub(super) fn drop_spare(&self) -> io::Result<()> {
-        let mut has_spare = self.has_spare.lock();
-        match std::mem::take(&mut *has_spare) {
-            true => remove_spare(&*self.disk, &self.dir),
+    /// Frees the space of the recycled file, if there is one.
+    pub(super) fn drop_recycled(&self) -> io::Result<()> {
+        let mut has_recycled = self.has_recycled.lock();
+        match std::mem::take(&mut *has_recycled) {
+            true => remove_recycled(&*self.disk, &self.dir),
             false => Ok(()),
         }
     }
 
-    /// Durably creates a file without frames, from the spare if there is one.
+    /// Durably creates a file without frames, from the recycled one if there is one.
     pub(super) fn next_file(&self, number: u64, begun_at: Lsn) -> io::Result<LogFile> {
-        let mut has_spare = self.has_spare.lock();
-        if !*has_spare {
+        let mut has_recycled = self.has_recycled.lock();
+        if !*has_recycled {
             return create_file(&*self.disk, &self.dir, self.segment, number, begun_at);
         }
-        let (spare, path) = (self.dir.join(SPARE), file_path(&self.dir, number));
-        let header = FileHeader {
-            number,
-            segment: self.segment,
-            begun_at,
-            seed: ChecksumSeed::random(),
-        };
-        let file = self.disk.open(&spare, false)?;
+        let (recycled, path) = (self.dir.join(RECYCLED), file_path(&self.dir, number));
+        let header = FileHeader::new(self.segment, number, begun_at);
+        let file = self.disk.open(&recycled, false)?;
         let allocated = file.size()?.min(self.settings.file_bytes);
         file.set_len(allocated)?;
         // A damaged header is made again from the first frame, so that must not be an earlier one.
         file.write_at(&[&header.to_bytes()[..], &[0; FRAME_HEADER_BYTES]].concat(), 0)?;
         file.sync()?;
-        self.disk.rename(&spare, &path)?;
-        *has_spare = false;
+        self.disk.rename(&recycled, &path)?;
+        *has_recycled = false;
         self.disk.sync_dir(&self.dir)?;
         Ok(LogFile {
             file: self.disk.open(&path, false)?,
@@ -81,9 +77,9 @@ impl HotLog {
     }
 }
 
-/// Removes the spare of the log in `dir`, if there is one.
-pub(super) fn remove_spare(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    match disk.remove(&dir.join(SPARE)) {
+/// Removes the recycled file of the log in `dir`, if there is one.
+pub(super) fn remove_recycled(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    match disk.remove(&dir.join(RECYCLED)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }

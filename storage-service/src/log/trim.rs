@@ -53,7 +53,7 @@ impl HotLog {
             .filter_map(|hold| Some(*hold.upgrade()?))
             .fold(needs.own, Lsn::min);
         if self.disk_pressure() != DiskPressure::Low {
-            self.drop_spare()?;
+            self.drop_recycled()?;
         }
         let limits = self.limits();
         let removed = {

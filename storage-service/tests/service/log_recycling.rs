@@ -162,12 +162,12 @@ fn a_power_failure_while_a_file_is_recycled_loses_nothing() {
         fault(&disk);
         assert_eq!(filling.append(), number == 0);
         filling.restart(|| disk.lose_power());
-        assert!(disk.open(Path::new("/log/spare"), false).is_err());
+        assert!(disk.open(Path::new("/log/recycled"), false).is_err());
     }
 }
 
 #[test]
-fn a_disk_that_is_short_of_room_gets_the_spare_file_back() {
+fn a_disk_that_is_short_of_room_gets_the_recycled_file_back() {
     let disk = MachineDisk::default();
     let mut filling = Filling::new(disk.clone(), Path::new("/log"));
     let names = || disk.list(Path::new("/log")).unwrap().len();
@@ -175,7 +175,7 @@ fn a_disk_that_is_short_of_room_gets_the_spare_file_back() {
     assert_eq!(names(), 2);
     filling.append_until_file(4);
     filling.trim();
-    assert_eq!(names(), 2, "there is only one spare");
+    assert_eq!(names(), 2, "only one file is kept");
     disk.set_room(Room {
         free_bytes: 5 << 30,
         total_bytes: 100 << 30,

@@ -9,6 +9,7 @@ mod own_tests;
 
 use std::fmt::Write as _;
 use std::fs;
+use std::time::Duration;
 
 use deployment::{Server, Settings, ShutdownMode, capture, workspace_root};
 use pg_quorum_tests::checks::check_everything;
@@ -238,7 +239,11 @@ fn ask_stock_server(cluster: &Cluster, stock: &Server) -> Vec<Row> {
 
 #[test]
 fn what_extensions_keep_is_what_a_stock_server_keeps() {
-    let mut cluster = Cluster::nodes_only("extensions", Plan::default());
+    let plan = Plan {
+        time_limit: Some(Duration::from_hours(3)),
+        ..Plan::default()
+    };
+    let mut cluster = Cluster::nodes_only("extensions", plan);
     let stock = Server {
         pgdata: cluster.layout.compute("stock"),
         log: cluster.layout.compute_log("stock"),
