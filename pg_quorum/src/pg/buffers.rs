@@ -32,8 +32,8 @@ pub fn dirty_pages() -> impl Iterator<Item = (RelFork, u32)> {
     })
 }
 
-/// Runs `work`, which may lock and pin buffers, in a process without transactions. An ERROR leaves nothing locked or
-/// pinned, and is returned as its message. `work` must hold nothing that needs dropping.
+/// Runs `work`, which may lock and pin buffers, in a process without transactions. An ERROR leaves no buffer locked,
+/// pinned or in I/O, and is returned as its message.
 ///
 /// # Errors
 /// PostgreSQL's message.
@@ -41,9 +41,11 @@ pub fn without_transaction<T>(work: impl Fn() -> T) -> Result<T, String> {
     own_resources();
     PgTryBuilder::new(AssertUnwindSafe(|| Ok(work())))
         .catch_others(|error| {
-            // SAFETY: what an aborted transaction would do.
+            // SAFETY: what `BackgroundWriterMain` (bgwriter.c 15.20) does after an ERROR, in its order.
             unsafe {
                 pg_sys::LWLockReleaseAll();
+                pg_sys::ConditionVariableCancelSleep();
+                version::abort_buffer_io();
                 pg_sys::UnlockBuffers();
                 pg_sys::ReleaseAuxProcessResources(false);
             }

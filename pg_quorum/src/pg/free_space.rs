@@ -10,8 +10,11 @@
 //! waits for the link.
 //!
 //! Nothing locks the relation, so it may be dropped before its page is logged. Nodes ignore a page whose relation is
-//! gone; a stock standby that replays it would be left with an unused file. So the page is only read here, never
-//! changed: a dirty buffer of a dropped relation could no longer be written.
+//! gone; a stock standby that replays it would be left with an unused file.
+//!
+//! For the same reason, the page is read from its file, not through shared buffers, as long as there are sessions. A drop
+//! or a truncation removes the buffers first and the blocks afterwards (`smgrdounlinkall`, `smgrtruncate2`, smgr.c 15.20),
+//! so a buffer that was filled in between would outlive its block.
 
 use std::time::{Duration, Instant};
 
@@ -19,21 +22,24 @@ use pgrx::pg_sys::{self, BufferGetPage, ForkNumber};
 use types::{BLOCK_SIZE, ForkNumber as Fork, RelFork};
 
 use super::buffers::{dirty_pages, without_transaction};
+use super::md_files::is_initialized;
 use super::presence_file::table;
 use super::version::{self, file_node};
 use super::{interrupts, wal};
+use crate::cache::{ChunkKey, Stamp};
+use crate::hooks::smgr::shared_target;
 use crate::shared;
 
 /// How long CHECKPOINT waits for the maps. They are hints, so it succeeds without them.
 const PATIENCE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(1);
 
-/// Aligned, because `PageIsNew` reads words of it.
+/// Aligned, because PostgreSQL reads words of it.
 #[repr(align(8))]
 struct PageCopy([u8; BLOCK_SIZE]);
 
-/// The offset of `pd_upper`, which is zero on a page that was never initialized.
-const AT_UPPER: usize = 14;
+/// Copies a block of a map to the page, and notes that it is logged. Returns false if it is not to be logged.
+type ReadPage = unsafe fn(RelFork, u32, &mut PageCopy) -> bool;
 
 /// Called after a checkpoint: waits until the maps that it has written are in the log and durable. A stock server that
 /// is killed at that point finds them on its disk.
@@ -67,14 +73,27 @@ pub fn written_and_dirty() -> impl Iterator<Item = (RelFork, u32)> {
     dirty.into_iter().chain(written())
 }
 
-/// Logs the current content of a page of a free space map. Does nothing if the page is gone, was never filled, or
+/// Logs a page of a free space map as its file has it. Does nothing if the page is gone, was never filled, is damaged, or
 /// belongs to an unlogged relation.
 ///
 /// # Errors
 /// PostgreSQL's message, if the page cannot be read. The page is not tried again until it has been written again.
+pub fn log_as_written(fork: RelFork, block: u32) -> Result<(), String> {
+    log(fork, block, read_from_file)
+}
+
+/// Like [`log_as_written`], but with the changes that are only in shared buffers. Call this when no other process changes,
+/// truncates or drops relations any longer.
+///
+/// # Errors
+/// As for [`log_as_written`].
 pub fn log_as_it_is(fork: RelFork, block: u32) -> Result<(), String> {
+    log(fork, block, read_through_buffers)
+}
+
+fn log(fork: RelFork, block: u32, read: ReadPage) -> Result<(), String> {
     // SAFETY: on the main thread of a process with a PGPROC.
-    let outcome = without_transaction(|| unsafe { log_page(fork, block) });
+    let outcome = without_transaction(|| unsafe { log_page(fork, block, read) });
     if outcome.is_err() {
         table().note_logged(fork, block);
     }
@@ -89,13 +108,13 @@ pub fn log_as_it_is(fork: RelFork, block: u32) -> Result<(), String> {
 
 /// # Safety
 /// Must be called in [`without_transaction`], which catches errors.
-unsafe fn log_page(fork: RelFork, block: u32) -> bool {
+unsafe fn log_page(fork: RelFork, block: u32, read: ReadPage) -> bool {
     let mut page = PageCopy([0; BLOCK_SIZE]);
     let mut rnode = file_node(fork.rel);
-    // SAFETY: smgr and buffer manager calls in their usual order. A copy of the page is logged, so that neither lock
-    // nor pin is held where the log may have to wait for the quorum.
+    // SAFETY: guaranteed by the caller. A copy of the page is logged, so that nothing is held where the log may have to
+    // wait for the quorum.
     unsafe {
-        if !read_page(rnode, fork, block, &mut page) || page.0[AT_UPPER..][..2] == [0, 0] {
+        if !read(fork, block, &mut page) || !is_initialized(&page.0) {
             return false;
         }
         // The page compresses well: it is mostly zeros, or the same value everywhere.
@@ -107,13 +126,39 @@ unsafe fn log_page(fork: RelFork, block: u32) -> bool {
     true
 }
 
-/// Copies the page to `page`. Returns false if it is not to be logged.
+/// A [`ReadPage`]. Dropping or truncating the relation, and dropping the page from the cache, wait for the hold. A write
+/// does not, so the copy may be torn, which a map tolerates; the page is then logged again.
 ///
 /// # Safety
 /// As for [`log_page`].
-unsafe fn read_page(rnode: version::FileNode, fork: RelFork, block: u32, page: &mut PageCopy) -> bool {
-    let number = ForkNumber::FSM_FORKNUM;
-    // SAFETY: as in `log_page`; the lock and the pin are released below.
+unsafe fn read_from_file(fork: RelFork, block: u32, page: &mut PageCopy) -> bool {
+    // SAFETY: guaranteed by the caller.
+    let reln = unsafe { pg_sys::smgropen(file_node(fork.rel), version::NO_PROCESS) };
+    let target = shared_target(reln, ForkNumber::FSM_FORKNUM).expect("the relation is not temporary");
+    let held = table().hold_existing(ChunkKey::of(fork, block));
+    let Some(held) = held.filter(|held| held.is_present(block)) else {
+        return false;
+    };
+    // Must come before the copy: a process that writes a later state of the page marks it as not logged after this.
+    held.note_logged(block);
+    // The files of a dropped database are removed before the presence table forgets them.
+    // SAFETY: guaranteed by the caller.
+    if target.is_local() || !unsafe { pg_sys::smgrexists(reln, ForkNumber::FSM_FORKNUM) } {
+        return false;
+    }
+    target.read(block, &mut [&mut page.0]);
+    held.is_as_written(block, Stamp::of_page(fork.fork, &page.0))
+        // SAFETY: the copy is aligned.
+        && unsafe { version::is_page_verified(page.0.as_mut_ptr().cast(), block) }
+}
+
+/// A [`ReadPage`] for a server without sessions.
+///
+/// # Safety
+/// As for [`log_page`].
+unsafe fn read_through_buffers(fork: RelFork, block: u32, page: &mut PageCopy) -> bool {
+    let (rnode, number) = (file_node(fork.rel), ForkNumber::FSM_FORKNUM);
+    // SAFETY: smgr and buffer manager calls in their usual order; the lock and the pin are released below.
     unsafe {
         let reln = pg_sys::smgropen(rnode, version::NO_PROCESS);
         let exists = pg_sys::smgrexists(reln, number) && block < pg_sys::smgrnblocks(reln, number);
@@ -125,7 +170,6 @@ unsafe fn read_page(rnode: version::FileNode, fork: RelFork, block: u32, page: &
         let strategy = std::ptr::null_mut();
         let buffer = pg_sys::ReadBufferWithoutRelcache(rnode, number, block, mode, strategy, true);
         pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_SHARE as i32);
-        // Must come before the copy: a process that writes a later state of the page marks it as not logged after this.
         table().note_logged(fork, block);
         std::ptr::copy_nonoverlapping(
             BufferGetPage(buffer).cast::<u8>(),

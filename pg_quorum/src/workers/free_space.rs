@@ -63,7 +63,7 @@ fn log_written(state: &SharedState) -> bool {
             if worker::server_stops() {
                 return false;
             }
-            if let Err(error) = free_space::log_as_it_is(*fork, *block) {
+            if let Err(error) = free_space::log_as_written(*fork, *block) {
                 pgrx::log!("pg_quorum: could not log block {block} of the free space map {fork}: {error}");
             }
         }

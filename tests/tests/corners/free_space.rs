@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use deployment::ShutdownMode;
-use pg_quorum_tests::cluster::Cluster;
+use deployment::{ShutdownMode, Signal, kill};
+use pg_quorum_tests::cluster::{Cluster, Plan};
+use pg_quorum_tests::replica::counter;
 use pg_quorum_tests::{eviction, sql};
 use postgres::Client;
 
@@ -165,4 +166,37 @@ fn a_map_that_no_node_gives_is_taken_for_an_empty_one() {
     // The empty page that was used instead has not been kept.
     eviction::evict(&mut client, Some("t"));
     assert_eq!(sql::value(&mut client, knows), "t");
+}
+
+/// The worker has no lock on the table. A buffer that it filled could outlive a drop or a truncation, and make whoever
+/// extends the map, or takes the buffer next, fail or wait forever.
+#[test]
+fn a_map_is_logged_without_being_read_into_shared_buffers() {
+    const BUFFERS_OF_MAP: &str = "SELECT count(*) FROM pg_buffercache WHERE relfilenode = pg_relation_filenode('t') AND relforknumber = 1";
+    let plan = Plan {
+        settings: eviction::few_buffers(),
+        ..Plan::default()
+    };
+    let mut cluster = Cluster::start_with("free-space-buffers", plan);
+    let mut client = cluster.connect();
+    eviction::prepare(&mut client);
+    sql::execute(&mut client, "CREATE EXTENSION pg_buffercache");
+    // Ends a round of the worker, which then sleeps.
+    sql::execute(&mut client, "CHECKPOINT");
+    let worker = cluster.worker("pg_quorum free space");
+    kill(worker, Signal::STOP);
+    make_half_empty_table(&mut client);
+    let before = pages(&mut client);
+    eviction::evict(&mut client, Some("t"));
+    assert_eq!(sql::value(&mut client, BUFFERS_OF_MAP), "0");
+    let logged = counter(&mut client, "free_space_pages_logged");
+    kill(worker, Signal::CONT);
+    sql::execute(&mut client, "CHECKPOINT");
+    assert_eq!(sql::value(&mut client, BUFFERS_OF_MAP), "0");
+    assert!(counter(&mut client, "free_space_pages_logged") >= logged + 3);
+    drop(client);
+    burn(&mut cluster);
+    let mut client = cluster.connect();
+    sql::execute(&mut client, AS_MUCH_AS_WAS_DELETED);
+    assert!(pages(&mut client) - before < before / 20);
 }

@@ -91,6 +91,11 @@ impl ChunkHold {
         self.entry().stamps.fits(block, stamp)
     }
 
+    /// Notes that the log gets this block, as it is now or newer, so that it need not stay after this hold.
+    pub fn note_logged(&self, block: u32) {
+        self.entry().note_logged(block);
+    }
+
     /// Notes that the md file has lost the block's page: it is absent from now on, and storage must be asked for it at
     /// `insert_lsn` or later. Returns false if something that was only on the page, and not in its records, is still
     /// needed. Requires an exclusive hold for an install.

@@ -292,7 +292,7 @@ impl ChunkTable {
     /// Notes that the log gets this block, as it is now or newer, so that it need not stay.
     pub fn note_logged(&self, fork: RelFork, block: u32) {
         if let Some(held) = self.hold_existing(ChunkKey::of(fork, block)) {
-            held.entry().note_logged(block);
+            held.note_logged(block);
         }
     }
 

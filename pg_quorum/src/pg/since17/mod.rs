@@ -76,6 +76,12 @@ pub fn has_transaction_timed_out() -> bool {
     }
 }
 
+/// Does nothing: the resource owner ends a buffer's I/O after an ERROR (`ResOwnerReleaseBufferIO`, bufmgr.c 17.12).
+///
+/// # Safety
+/// Has no requirements. It is unsafe like its counterpart for PostgreSQL 15.
+pub unsafe fn abort_buffer_io() {}
+
 /// Returns false: there is no `promote_trigger_file`.
 pub fn is_promote_trigger(_path: &CStr) -> bool {
     false

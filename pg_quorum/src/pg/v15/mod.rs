@@ -7,8 +7,9 @@ use std::ffi::{CStr, c_char, c_int};
 
 use pgrx::pg_sys;
 pub use pgrx::pg_sys::{
-    DropRelFileNodeBuffers as drop_buffers, HandleParallelMessages as process_parallel_messages,
-    pqsignal as set_signal_handler, smgrcloseall as close_all_storage,
+    AbortBufferIO as abort_buffer_io, DropRelFileNodeBuffers as drop_buffers,
+    HandleParallelMessages as process_parallel_messages, pqsignal as set_signal_handler,
+    smgrcloseall as close_all_storage,
 };
 pub use storage::{prefetch_files, read_files, write_files};
 pub use structs::*;
@@ -42,6 +43,15 @@ pub const NEXT_WORKER_AT: usize = std::mem::offset_of!(pg_sys::slist_node, next)
 
 /// Does nothing: no record that changes pages has invalidations.
 pub fn send_invalidations(_record: &Record<'_>) {}
+
+/// Whether a page from a file has a valid header and checksum.
+///
+/// # Safety
+/// `page` must point at a block that is aligned like a buffer's header.
+pub unsafe fn is_page_verified(page: pg_sys::Page, block: u32) -> bool {
+    // SAFETY: guaranteed by the caller. Without flags, nothing is reported.
+    unsafe { pg_sys::PageIsVerifiedExtended(page, block, 0) }
+}
 
 /// Does nothing: there is only one way to read files.
 pub fn explain_io_method() {}

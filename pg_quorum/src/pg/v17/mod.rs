@@ -52,6 +52,15 @@ pub const NEXT_WORKER_AT: usize = std::mem::offset_of!(pg_sys::slist_node, next)
 /// Does nothing: no record that changes pages has invalidations.
 pub fn send_invalidations(_record: &Record<'_>) {}
 
+/// Whether a page from a file has a valid header and checksum.
+///
+/// # Safety
+/// `page` must point at a block that is aligned like a buffer's header.
+pub unsafe fn is_page_verified(page: pg_sys::Page, block: u32) -> bool {
+    // SAFETY: guaranteed by the caller. Without flags, nothing is reported.
+    unsafe { pg_sys::PageIsVerifiedExtended(page, block, 0) }
+}
+
 /// Does nothing: there is only one way to read files.
 pub fn explain_io_method() {}
 

@@ -74,6 +74,15 @@ pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
     Ok(patches)
 }
 
+/// Whether a page from a file has a valid header and checksum.
+///
+/// # Safety
+/// `page` must point at a block that is aligned like a buffer's header.
+pub unsafe fn is_page_verified(page: pg_sys::Page, block: u32) -> bool {
+    // SAFETY: guaranteed by the caller. Without flags, nothing is reported.
+    unsafe { pg_sys::PageIsVerified(page, block, 0, std::ptr::null_mut()) }
+}
+
 /// Logs how this run reads files.
 pub fn explain_io_method() {
     pgrx::log!(
