@@ -583,7 +583,7 @@ fn a_subscriber_confirms_only_what_the_quorum_has() {
     sql::execute(&mut source, "INSERT INTO t SELECT generate_series(101, 200)");
     let is_behind = end(&mut source);
     let waits = "SELECT count(*) FROM pg_stat_activity \
-                 WHERE backend_type = 'logical replication worker' AND wait_event = 'SyncRep'";
+                 WHERE backend_type LIKE 'logical replication %worker' AND wait_event = 'SyncRep'";
     wait_for("the worker waits for the quorum", Duration::from_secs(60), || {
         sql::value(&mut client, waits) == "1"
     });

@@ -71,9 +71,11 @@ fn session(cluster: &Cluster) -> Client {
 #[test]
 fn the_insert_position_behind_a_page_header_is_waited_for_by_nobody() {
     let mut cluster = small_cluster("page-header");
+    // No row of `t` is ever deleted. Redo of pruning leaves `pd_prune_xid` set, so each scan of such a page would clear it
+    // again, and with checksums that is logged.
     sql::execute(
         &mut cluster.connect(),
-        "CREATE TABLE t (a int PRIMARY KEY, b text); \
+        "CREATE TABLE other (a int); CREATE TABLE t (a int PRIMARY KEY, b text); \
          INSERT INTO t SELECT g, repeat('x', 500) FROM generate_series(1, 9000) g",
     );
     for edge in 0..3 {
@@ -84,16 +86,16 @@ fn the_insert_position_behind_a_page_header_is_waited_for_by_nobody() {
             (0..10).any(|_| read_behind_an_edge(&mut client)),
             "somebody writes all the time"
         );
-        // The first record after the boundary is a commit, a shutdown checkpoint, or one of the next server.
+        // The first record after the boundary is a transaction's, a shutdown checkpoint, or one of the next server.
         match edge {
-            0 => sql::execute(&mut client, "INSERT INTO t VALUES (10001, '')"),
+            0 => sql::execute(&mut client, "INSERT INTO other VALUES (1)"),
             1 => {
                 cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
                 cluster.start_server();
             }
             _ => burn(&mut cluster),
         }
-        sql::execute(&mut cluster.connect(), "DELETE FROM t WHERE a > 10000");
+        sql::execute(&mut cluster.connect(), "INSERT INTO other VALUES (2)");
     }
     assert_survives_a_burnt_machine(&mut cluster);
 }
