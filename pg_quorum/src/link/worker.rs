@@ -17,6 +17,7 @@ use types::Lsn;
 use super::LinkSettings;
 use super::backends_rounds::BackendsRounds;
 use super::backpressure::Backpressure;
+use super::batch_size::BatchSize;
 use super::commit_delay::CommitDelay;
 use super::local_wal::{LocalWal, LocalWalReader};
 use super::lost_writes::{self, LostWrites};
@@ -29,6 +30,7 @@ use super::succession::lease::LeaseKeeper;
 use super::zone_watch::ZoneWatch;
 use crate::attach::Layout;
 use crate::pg::eventfd::{self, EventFd};
+use crate::pg::run_queue::RunQueue;
 use crate::pg::{server, syncrep, wal, worker};
 use crate::shared::{self, SharedState, WorkerSleep};
 
@@ -82,6 +84,8 @@ pub struct Worker {
     backends_rounds: BackendsRounds,
     backpressure: Backpressure,
     commit_delay: CommitDelay,
+    batch_size: BatchSize,
+    run_queue: RunQueue,
     read_points: Arc<ReadPoints>,
     lost_writes: LostWrites,
     /// Batches that are not durable yet.
@@ -173,6 +177,8 @@ impl Worker {
             backends_rounds: BackendsRounds::default(),
             backpressure: Backpressure::new(state, start, now),
             commit_delay: CommitDelay::default(),
+            batch_size: BatchSize::default(),
+            run_queue: RunQueue::open(),
             read_points,
             lost_writes,
             in_flight: VecDeque::new(),
@@ -258,15 +264,8 @@ impl Worker {
     fn ship_written(&mut self, is_news: bool) -> anyhow::Result<bool> {
         self.written_seen = server::written_lsn();
         let waiting_bytes = self.written_seen.bytes_since(self.reader.end());
-        if (1..self.settings.limits.pipelined_bytes as u64).contains(&waiting_bytes)
-            && let Some(expected) = self.commit_delay.take(Instant::now())
-        {
-            // This blocks the runtime, whose timers are too coarse.
-            let have_arrived = self
-                .state
-                .commit_arrivals
-                .wait_for(expected.count, expected.until);
-            self.commit_delay.on_waited(have_arrived);
+        if (1..self.settings.limits.pipelined_bytes as u64).contains(&waiting_bytes) {
+            self.wait_for_commits();
             self.written_seen = server::written_lsn();
         }
         let mut batch = self.reader.next_batch(self.written_seen, BATCH_BYTES)?;
@@ -289,8 +288,25 @@ impl Worker {
             bytes,
             since: Instant::now(),
         });
+        self.batch_size.on_shipped(self.state.commit_arrivals.count());
         self.appender.append(batch);
         Ok(true)
+    }
+
+    /// Delays a small batch if more commits are about to join it. This blocks the runtime, whose timers are too coarse.
+    fn wait_for_commits(&mut self) {
+        let arrivals = &self.state.commit_arrivals;
+        if let Some(expected) = self.commit_delay.take(Instant::now()) {
+            self.commit_delay
+                .on_waited(arrivals.wait_for(expected.count, expected.until));
+        }
+        if self.in_flight.is_empty()
+            && let Some(expected) = self.batch_size.expected(arrivals.count(), Instant::now())
+            && self.run_queue.is_full()
+            && !arrivals.wait_for(expected.count, expected.until)
+        {
+            self.batch_size.on_missed();
+        }
     }
 
     /// Publishes the VDL if it has moved, and wakes the commits below it.
@@ -312,6 +328,7 @@ impl Worker {
             if let Some(batch) = self.in_flight.front().filter(|_| sessions > 0) {
                 let latency = now.saturating_duration_since(batch.since);
                 self.commit_delay.on_released(arrivals, sessions, latency, now);
+                self.batch_size.on_released(arrivals, sessions, latency);
             }
             while let Some(batch) = self.in_flight.front()
                 && batch.end <= vdl

@@ -30,6 +30,7 @@ pub mod presence_file;
 pub mod prewarm;
 pub mod redo;
 pub mod report;
+pub mod run_queue;
 pub mod sequences;
 pub mod server;
 pub mod session_signal;
