@@ -63,9 +63,9 @@ pub const FRAME_BYTES: u32 = 256 << 10;
 /// HTTP/2 windows, large enough that an import does not wait for window updates.
 pub const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 pub const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
-/// How often to probe a connection, and how long to wait for the response. A client that has vanished must not hold
-/// resources for long.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// After how much silence to probe a connection, and how long to wait for the response. A client that has vanished must not hold
+/// resources for long. The peers of an idle segment send a request about every ten seconds, and so are not probed.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(12);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for requests in flight when the node stops. Streams that are still open then end with the node.
 const STOP_WAIT: Duration = Duration::from_secs(2);

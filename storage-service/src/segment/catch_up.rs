@@ -30,6 +30,7 @@ const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
 const PULL_PATIENCE: Duration = Duration::from_secs(5);
 /// How much pulled log may wait for the disk, so that several chunks share a sync.
 const PULLED_AHEAD_BYTES: u64 = 8 << 20;
+/// How often to probe a connection while a request waits, and how long to wait for the response. An idle connection is not probed.
 const KEEPALIVE: Duration = Duration::from_secs(3);
 /// How many rounds of gossip to leave out while all members have the same log and nothing changes.
 const SKIPPED_ROUNDS: u32 = 20;
@@ -499,7 +500,6 @@ pub fn peer_channel(address: &str, tls: Option<&Tls>) -> Option<Channel> {
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
-        .keep_alive_while_idle(true)
         .max_frame_size(crate::node::FRAME_BYTES)
         .initial_stream_window_size(crate::node::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(crate::node::CONNECTION_WINDOW_BYTES)
