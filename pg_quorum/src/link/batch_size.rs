@@ -1,6 +1,7 @@
 //! How many commits a small batch waits for while all processors are busy. No I/O, no clock.
 //!
-//! A batch takes about the same processor time whatever its size. While other sessions wait for a processor, they lose that time, so
+//! A batch of a few commits takes about as much processor time as one of a single commit.
+//! While other sessions wait for a processor, they lose that time, so
 //! fewer batches make commits faster on average. Half of the committing sessions are the aim: the others use the processors while these
 //! wait for the quorum.
 
@@ -8,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use super::commit_delay::Expected;
 
-/// Larger batches save too little to wait for.
+/// With this many, a commit bears only a small share of its batch's cost.
 const MOST_COMMITS: u32 = 8;
 /// The longest wait: this many round trips, and at most this time.
 const ROUND_TRIPS: u32 = 2;
 const LONGEST: Duration = Duration::from_millis(3);
 
-/// All counts are values of [`crate::shared::CommitArrivals::count`].
+/// Each parameter `count` is a value of [`crate::shared::CommitArrivals::count`].
 #[derive(Debug, Default)]
 pub struct BatchSize {
     /// The most commits that have waited at the same time. It is halved whenever a batch waits in vain.
