@@ -17,6 +17,7 @@ mod derived_support;
 mod derived_unchanged;
 mod failovers;
 mod hot_log;
+mod keepalive;
 mod large_record;
 mod log_output;
 mod log_recycling;

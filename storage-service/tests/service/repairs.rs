@@ -7,8 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::create_volume;
+use futures::StreamExt;
+use proto::frames::SNAPSHOT_FIRST_BYTE;
 use storage_service::derived::{Derived, ReadPage};
 use storage_service::node::Condition;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::service::Routes;
+use tonic::transport::Server;
 use types::Lsn;
 
 use crate::derived_damage::{files_below, key, noise};
@@ -58,8 +65,10 @@ async fn fill(six: &Six, writer: &mut Writer, nodes: usize) -> Lsn {
 /// Compares all pages, and the WAL segment that an attach would rebuild, with those of another node.
 async fn assert_is_repaired(six: &Six, end: Lsn) {
     let both = [REPAIRED, 3].map(|index| derived(six, index));
+    // A store that is being opened reports its position a moment before it serves pages.
     wait_until("the log is indexed", || {
-        both.iter().all(|derived| derived.indexed_lsn() >= end)
+        both.iter()
+            .all(|derived| derived.base().is_some() && derived.indexed_lsn() >= end)
     })
     .await;
     let keys: Vec<_> = (0..=BLOCKS).map(key).collect();
@@ -151,6 +160,55 @@ async fn a_member_without_a_base_votes_before_it_has_pages_and_outlives_its_dono
         files_in(&six, 2, "snapshots").is_empty(),
         "the snapshot was released"
     );
+}
+
+/// Starts a member that needs pages, while `donor` gets the connections that ask its first donor for a snapshot.
+async fn assert_passes_over(donor: impl AsyncFnOnce(UnboundedReceiverStream<TcpStream>)) {
+    let mut six = Six::start_with_little_log().await;
+    create_volume(&six.config(), FACTS.system_identifier, None, &silently)
+        .await
+        .unwrap();
+    six.stop_node(REPAIRED).await;
+    let mut writer = six.import_into_created().await;
+    let end = fill(&six, &mut writer, 5).await;
+    six.stop_node(NEIGHBOR).await;
+    let listener = TcpListener::bind(&six.addresses[NEIGHBOR]).await.unwrap();
+    six.start_node(REPAIRED).await;
+
+    let (requests, received) = mpsc::unbounded_channel();
+    let mut was_asked = false;
+    let listen = async {
+        loop {
+            let (connection, _) = listener.accept().await.unwrap();
+            let mut first = [0];
+            if connection.peek(&mut first).await.is_ok() && first == [SNAPSHOT_FIRST_BYTE] {
+                was_asked = true;
+                requests.send(connection).unwrap();
+            }
+        }
+    };
+    tokio::select! {
+        () = listen => {}
+        () = donor(UnboundedReceiverStream::new(received)) => panic!("the donor has ended"),
+        () = assert_is_repaired(&six, end) => {}
+    }
+    assert!(was_asked);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_donor_that_stays_silent_is_passed_over() {
+    assert_passes_over(async |connections| drop(connections.collect::<Vec<_>>().await)).await;
+}
+
+/// A node of protocol version 3 gives such a connection to its gRPC server.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_donor_that_speaks_only_grpc_is_passed_over() {
+    assert_passes_over(async |connections| {
+        let server = Server::builder().add_routes(Routes::default());
+        let incoming = connections.map(Ok::<_, std::io::Error>);
+        server.serve_with_incoming(incoming).await.unwrap();
+    })
+    .await;
 }
 
 /// Flips a bit in the file that holds the row of a block, while the node runs. Returns a check whether it is back.
