@@ -1,56 +1,93 @@
-//! How long a small batch waits for the sessions that have just been woken. No I/O, no clock.
+//! How long a small batch waits for more commits, like PostgreSQL's `commit_delay`. No I/O, no clock.
 //!
-//! Sessions that commit in quick succession fall into two groups, each of which waits for the other's round trip before its own.
-//! A short delay, like PostgreSQL's `commit_delay`, makes them one group again, with half the messages. It is given up while the
-//! sessions do not come back in time.
+//! A batch of a few commits takes about as much processor time as one of a single commit. It waits once at most:
+//!
+//! - While all processors are busy, the other sessions lose that time, so fewer batches make commits faster on average. The batch
+//!   waits for half of the committing sessions. The others use the processors while these wait for the quorum.
+//! - Otherwise, sessions that commit in quick succession fall into two groups, each of which waits for the other's round trip before
+//!   its own. The batch waits for those that have just been woken, which makes them one group again.
 
 use std::time::{Duration, Instant};
 
-/// The longest delay. It is also never longer than the round trip that it is meant to save.
-const LONGEST: Duration = Duration::from_millis(1);
-/// A delay earns one credit if the commits arrive, and costs this many if they do not.
+/// With this many commits, each bears only a small share of its batch's cost.
+const MOST_COMMITS: u32 = 8;
+/// The longest wait for half of the sessions: this many round trips, and at most this time.
+const ROUND_TRIPS_FOR_HALF: u32 = 2;
+const LONGEST_FOR_HALF: Duration = Duration::from_millis(3);
+/// The longest wait for the woken sessions. It is also never longer than the round trip that it is meant to save.
+const LONGEST_FOR_WOKEN: Duration = Duration::from_millis(1);
+/// A wait for the woken sessions earns one credit if they arrive, and costs this many if they do not.
 const COST_OF_MISS: u32 = 2;
 const MOST_CREDITS: u32 = 32;
-/// How many batches leave without a delay when the credits are used up.
+/// How many batches do not wait for the woken sessions when the credits are used up.
 const PAUSE_BATCHES: u32 = 32;
 
 /// The end of a delay, whichever comes first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Expected {
-    /// A value of [`crate::shared::CommitArrivals::count`].
     pub count: u32,
     pub until: Instant,
 }
 
+/// Each `count` in this module is a value of [`crate::shared::CommitArrivals::count`].
 #[derive(Debug, Default)]
 pub struct CommitDelay {
-    expected: Option<Expected>,
+    /// The most commits that have waited at the same time.
+    sessions: u32,
+    /// The count when the last batch left.
+    shipped: u32,
+    round_trip: Duration,
+    /// When the sessions that were woken last will have committed again.
+    woken: Option<Expected>,
     credits: u32,
     pause: u32,
 }
 
 impl CommitDelay {
-    /// Notes that a batch has woken `sessions` after `latency`, when `count` commits had ever arrived.
+    pub fn on_shipped(&mut self, count: u32) {
+        self.shipped = count;
+    }
+
+    /// Notes that a batch has woken `sessions` after `latency`.
     pub fn on_released(&mut self, count: u32, sessions: u32, latency: Duration, now: Instant) {
+        let waiting = sessions.saturating_add(count.wrapping_sub(self.shipped));
+        self.sessions = self.sessions.max(waiting).min(2 * MOST_COMMITS);
+        self.round_trip = latency;
         self.pause = self.pause.saturating_sub(1);
-        self.expected = (self.pause == 0).then(|| Expected {
+        self.woken = (self.pause == 0).then(|| Expected {
             count: count.wrapping_add(sessions),
-            until: now + latency.min(LONGEST),
+            until: now + latency.min(LONGEST_FOR_WOKEN),
         });
     }
 
-    /// Returns what the next batch should wait for.
-    pub fn take(&mut self, now: Instant) -> Option<Expected> {
-        self.expected.take().filter(|expected| now < expected.until)
-    }
-
-    pub fn on_waited(&mut self, have_arrived: bool) {
-        self.credits = match have_arrived {
-            true => (self.credits + 1).min(MOST_CREDITS),
-            false => self.credits.saturating_sub(COST_OF_MISS),
-        };
-        if self.credits == 0 {
-            self.pause = PAUSE_BATCHES;
+    /// Calls `wait` if the next batch should wait. That returns whether the commits have arrived in time. `is_busy` takes a system
+    /// call, and is asked only if its answer matters.
+    pub fn delay(
+        &mut self,
+        count: u32,
+        now: Instant,
+        is_busy: impl FnOnce() -> bool,
+        wait: impl FnOnce(Expected) -> bool,
+    ) {
+        let woken = self.woken.take().filter(|woken| now < woken.until);
+        let half = self.sessions / 2;
+        if half > count.wrapping_sub(self.shipped).max(1) && is_busy() {
+            let have_arrived = wait(Expected {
+                count: self.shipped.wrapping_add(half),
+                until: now + (self.round_trip * ROUND_TRIPS_FOR_HALF).min(LONGEST_FOR_HALF),
+            });
+            if !have_arrived {
+                // They may have left, or wait for locks that the batch holds.
+                self.sessions = half;
+            }
+        } else if let Some(woken) = woken {
+            self.credits = match wait(woken) {
+                true => (self.credits + 1).min(MOST_CREDITS),
+                false => self.credits.saturating_sub(COST_OF_MISS),
+            };
+            if self.credits == 0 {
+                self.pause = PAUSE_BATCHES;
+            }
         }
     }
 }
@@ -59,37 +96,102 @@ impl CommitDelay {
 mod tests {
     use super::*;
 
-    /// Returns how many of 320 batches are delayed.
-    fn delays(have_arrived: impl Fn(u32) -> bool) -> usize {
-        let (mut delay, now) = (CommitDelay::default(), Instant::now());
-        let is_delayed = |batch: &u32| {
-            delay.on_released(0, 1, LONGEST, now);
-            delay
-                .take(now)
-                .inspect(|_| delay.on_waited(have_arrived(*batch)))
-                .is_some()
+    const MS: Duration = Duration::from_millis(1);
+    const BUSY: bool = true;
+    const IDLE: bool = false;
+
+    /// Returns what the next batch waits for, in vain unless `have_arrived`.
+    fn next(
+        delay: &mut CommitDelay,
+        count: u32,
+        now: Instant,
+        is_busy: bool,
+        have_arrived: bool,
+    ) -> Option<Expected> {
+        let mut waited = None;
+        let wait = |expected| {
+            waited = Some(expected);
+            have_arrived
         };
-        (0..320).filter(is_delayed).count()
+        delay.delay(count, now, || is_busy, wait);
+        waited
+    }
+
+    /// Returns the count that a batch waits for. The last one left at the count 0, and has woken `woken` sessions `since` ago, while
+    /// `queued` more were waiting.
+    fn wanted(woken: u32, queued: u32, since: Duration, is_busy: bool) -> Option<u32> {
+        let (mut delay, now) = (CommitDelay::default(), Instant::now());
+        delay.on_released(queued, woken, MS, now);
+        Some(next(&mut delay, queued, now + since, is_busy, true)?.count)
     }
 
     #[test]
-    fn batches_wait_only_for_sessions_that_usually_come_back() {
+    fn on_busy_processors_a_batch_waits_for_half_of_the_sessions_up_to_a_limit() {
+        assert_eq!(wanted(7, 1, Duration::ZERO, BUSY), Some(4));
+        assert_eq!(wanted(3, 1, MS, BUSY), Some(2));
+        assert_eq!(wanted(4, 4, MS, BUSY), None);
+        assert_eq!(wanted(500, 1, MS, BUSY), Some(MOST_COMMITS));
+    }
+
+    #[test]
+    fn on_idle_processors_a_batch_waits_only_for_sessions_that_were_just_woken() {
+        assert_eq!(wanted(7, 1, Duration::ZERO, IDLE), Some(8));
+        assert_eq!(wanted(7, 1, MS, IDLE), None);
+    }
+
+    #[test]
+    fn up_to_three_sessions_do_not_ask_for_the_processors() {
+        for (woken, queued) in [(1, 0), (3, 0), (2, 1)] {
+            let (mut delay, now) = (CommitDelay::default(), Instant::now());
+            delay.on_released(queued, woken, MS, now);
+            delay.delay(
+                queued,
+                now,
+                || panic!("asked with {woken} and {queued}"),
+                |_| true,
+            );
+        }
+    }
+
+    #[test]
+    fn the_last_session_of_a_crowd_waits_three_times_at_most() {
+        let (mut delay, now) = (CommitDelay::default(), Instant::now());
+        delay.on_released(0, 500, MS, now);
+        let is_delayed = |count: &u32| {
+            let waited = next(&mut delay, *count, now + MS, BUSY, false);
+            delay.on_shipped(*count);
+            delay.on_released(*count, 1, MS, now);
+            waited.is_some()
+        };
+        assert_eq!((1..100).filter(is_delayed).count(), 3);
+    }
+
+    #[test]
+    fn batches_wait_only_for_woken_sessions_that_usually_come_back() {
+        let delays = |have_arrived: fn(u32) -> bool| {
+            let (mut delay, now) = (CommitDelay::default(), Instant::now());
+            let is_delayed = |batch: &u32| {
+                delay.on_released(0, 1, MS, now);
+                next(&mut delay, 0, now, IDLE, have_arrived(*batch)).is_some()
+            };
+            (0..320).filter(is_delayed).count()
+        };
         assert_eq!(delays(|batch| batch % 10 != 9), 320);
         assert_eq!(delays(|_| false), 10);
     }
 
     #[test]
-    fn a_delay_is_shorter_than_the_round_trip_and_the_limit() {
-        let (mut delay, now) = (CommitDelay::default(), Instant::now());
-        delay.on_released(u32::MAX, 2, 50 * LONGEST, now);
-        assert_eq!(
-            delay.take(now),
-            Some(Expected {
-                count: 1,
-                until: now + LONGEST
-            })
-        );
-        delay.on_released(0, 2, LONGEST / 4, now);
-        assert_eq!(delay.take(now + LONGEST / 4), None);
+    fn the_wait_is_limited_and_the_count_may_wrap_around() {
+        let now = Instant::now();
+        let after = |latency, is_busy| {
+            let mut delay = CommitDelay::default();
+            delay.on_shipped(u32::MAX);
+            delay.on_released(u32::MAX, 8, latency, now);
+            next(&mut delay, 0, now, is_busy, true).map(|expected| (expected.count, expected.until - now))
+        };
+        assert_eq!(after(MS / 4, BUSY), Some((3, MS / 2)));
+        assert_eq!(after(50 * MS, BUSY), Some((3, LONGEST_FOR_HALF)));
+        assert_eq!(after(MS / 4, IDLE), Some((7, MS / 4)));
+        assert_eq!(after(50 * MS, IDLE), Some((7, LONGEST_FOR_WOKEN)));
     }
 }

@@ -3,7 +3,6 @@
 mod archive_watch;
 mod backends_rounds;
 pub mod backpressure;
-mod batch_size;
 pub mod bulk_pace;
 mod commit_delay;
 mod epoch_check;

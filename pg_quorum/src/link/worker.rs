@@ -17,7 +17,6 @@ use types::Lsn;
 use super::LinkSettings;
 use super::backends_rounds::BackendsRounds;
 use super::backpressure::Backpressure;
-use super::batch_size::BatchSize;
 use super::commit_delay::CommitDelay;
 use super::local_wal::{LocalWal, LocalWalReader};
 use super::lost_writes::{self, LostWrites};
@@ -84,7 +83,6 @@ pub struct Worker {
     backends_rounds: BackendsRounds,
     backpressure: Backpressure,
     commit_delay: CommitDelay,
-    batch_size: BatchSize,
     run_queue: RunQueue,
     read_points: Arc<ReadPoints>,
     lost_writes: LostWrites,
@@ -177,7 +175,6 @@ impl Worker {
             backends_rounds: BackendsRounds::default(),
             backpressure: Backpressure::new(state, start, now),
             commit_delay: CommitDelay::default(),
-            batch_size: BatchSize::default(),
             run_queue: RunQueue::open(),
             read_points,
             lost_writes,
@@ -288,7 +285,7 @@ impl Worker {
             bytes,
             since: Instant::now(),
         });
-        self.batch_size.on_shipped(self.state.commit_arrivals.count());
+        self.commit_delay.on_shipped(self.state.commit_arrivals.count());
         self.appender.append(batch);
         Ok(true)
     }
@@ -296,17 +293,12 @@ impl Worker {
     /// Delays a small batch if more commits are about to join it. This blocks the runtime, whose timers are too coarse.
     fn wait_for_commits(&mut self) {
         let arrivals = &self.state.commit_arrivals;
-        if let Some(expected) = self.commit_delay.take(Instant::now()) {
-            self.commit_delay
-                .on_waited(arrivals.wait_for(expected.count, expected.until));
-        }
-        if self.in_flight.is_empty()
-            && let Some(expected) = self.batch_size.expected(arrivals.count(), Instant::now())
-            && self.run_queue.is_full()
-            && !arrivals.wait_for(expected.count, expected.until)
-        {
-            self.batch_size.on_missed();
-        }
+        self.commit_delay.delay(
+            arrivals.count(),
+            Instant::now(),
+            || self.in_flight.is_empty() && self.run_queue.is_full(),
+            |expected| arrivals.wait_for(expected.count, expected.until),
+        );
     }
 
     /// Publishes the VDL if it has moved, and wakes the commits below it.
@@ -328,7 +320,6 @@ impl Worker {
             if let Some(batch) = self.in_flight.front().filter(|_| sessions > 0) {
                 let latency = now.saturating_duration_since(batch.since);
                 self.commit_delay.on_released(arrivals, sessions, latency, now);
-                self.batch_size.on_released(arrivals, sessions, latency);
             }
             while let Some(batch) = self.in_flight.front()
                 && batch.end <= vdl
