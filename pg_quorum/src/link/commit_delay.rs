@@ -4,8 +4,8 @@
 //!
 //! - While all processors are busy, the other sessions lose that time, so fewer batches make commits faster on average. The batch
 //!   waits for half of the committing sessions. The others use the processors while these wait for the quorum.
-//! - Otherwise, sessions that commit in quick succession fall into two groups, each of which waits for the other's round trip before
-//!   its own. The batch waits for those that have just been woken, which makes them one group again.
+//! - If a processor is free, or the batch has those commits already, it waits for the sessions that have just been woken. Sessions
+//!   that commit in quick succession would otherwise fall into two groups, each of which waits for the other's round trip.
 
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,7 @@ pub struct Expected {
 /// Each `count` in this module is a value of [`crate::shared::CommitArrivals::count`].
 #[derive(Debug, Default)]
 pub struct CommitDelay {
-    /// The most commits that have waited at the same time.
+    /// The most commits that have waited at the same time, halved whenever a batch has waited for half of them in vain.
     sessions: u32,
     /// The count when the last batch left.
     shipped: u32,
