@@ -14,6 +14,7 @@ pub struct NodeStatus {
     pub volume: Option<String>,
     pub message: Option<String>,
     pub error: Option<String>,
+    pub lease_remaining_ms: u64,
     pub scl: u64,
     pub vdl: u64,
     pub indexed_lsn: u64,

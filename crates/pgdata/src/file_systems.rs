@@ -41,8 +41,9 @@ impl FileSystems {
         let mut places: Vec<String> = DIRECTORIES.iter().map(ToString::to_string).collect();
         places.extend(tablespaces(layout)?);
         let mut mounts = BTreeMap::new();
+        let mut numbers = BTreeMap::new();
         for place in places {
-            match mount(&layout.join(&place)) {
+            match mount(&layout.join(&place), &mut numbers) {
                 Ok(mount) => {
                     mounts.insert(place, mount);
                 }
@@ -112,11 +113,14 @@ fn tablespaces(layout: &Layout) -> io::Result<Vec<String>> {
     Ok(places)
 }
 
-/// Returns the name of the mount that a directory is on.
-fn mount(directory: &Path) -> io::Result<Option<String>> {
+/// Returns the name of the mount that a directory is on. `numbers` remembers what sysfs has said about each device.
+fn mount(directory: &Path, numbers: &mut BTreeMap<String, Option<u64>>) -> io::Result<Option<String>> {
     let found = statx(CWD, directory, AtFlags::empty(), UNIQUE_MOUNT_ID)?;
     let device = format!("{}:{}", found.stx_dev_major, found.stx_dev_minor);
-    let in_sysfs = number_in_sysfs(&device).map(|number| format!("{device} file system {number}"));
+    let number = numbers
+        .entry(device.clone())
+        .or_insert_with(|| number_in_sysfs(&device));
+    let in_sysfs = number.map(|number| format!("{device} file system {number}"));
     let has_number = found.stx_mask & UNIQUE_MOUNT_ID.bits() != 0;
     Ok(in_sysfs.or_else(|| has_number.then(|| format!("{device} mount {}", found.stx_mnt_id))))
 }

@@ -192,6 +192,7 @@ impl Engine {
 
     /// Notes why a thread cannot continue, and logs it once per reason.
     pub fn set_failure(&self, work: BackgroundWork, reason: &DerivedError) {
+        crate::tick::note_activity();
         match reason {
             DerivedError::Store(_) | DerivedError::Panicked => self.has_failed.store(true, Ordering::Release),
             DerivedError::Damaged(problem) => *self.damage.lock() = Some(problem.clone()),

@@ -23,6 +23,8 @@ use crate::tick;
 
 /// How often to ask a peer. Four of the five have what this segment has missed, so they are asked in turn.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// While connections to peers are closed for idleness, only one round in this many asks.
+const IDLE_ROUNDS: usize = 6;
 /// How long to wait for a peer's answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -32,14 +34,18 @@ type Channels = HashMap<String, Option<Channel>>;
 /// Runs until the task is aborted.
 pub async fn run(segment: Arc<Segment>) {
     let mut channels = Channels::new();
-    let mut was_answered = false;
-    for round in 0.. {
+    let (mut was_answered, mut turn) = (false, 0);
+    for round in 0_usize.. {
         tick::next(INTERVAL).await;
+        if was_answered && tick::should_disconnect() && !round.is_multiple_of(IDLE_ROUNDS) {
+            channels.clear();
+            continue;
+        }
         let Some(membership) = segment.membership() else {
             continue;
         };
-        let turn = was_answered.then_some(round);
-        match copy_newest(&segment, &membership, turn, &mut channels).await {
+        turn += 1;
+        match copy_newest(&segment, &membership, was_answered.then_some(turn), &mut channels).await {
             Ok(is_answered) => was_answered = is_answered,
             Err(error) => {
                 tracing::warn!(node = %segment.settings().node, "the replication slots could not be copied: {error}");

@@ -32,6 +32,7 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
         if pages.is_empty() {
             continue;
         }
+        tick::note_activity();
         for (place, pages) in by_place(&pages) {
             mend_place(&segment, &derived, place, pages).await;
         }

@@ -127,6 +127,7 @@ impl OpenSegment {
     }
 
     pub(super) fn start_tasks(&self) {
+        crate::tick::note_activity();
         let OpenSegment { segment, derived, .. } = self;
         *self.tasks.lock() = vec![
             tokio::spawn(Arc::clone(&self.backtrack).run(Arc::clone(derived))),

@@ -69,14 +69,16 @@ impl Segment {
         let mut scl_before = Lsn::INVALID;
         let (mut agreed, mut skipped) = (None, 0);
         loop {
-            // A growing log needs a whole interval to show that it does not stand still.
-            let pause = match agreed {
-                Some(_) => tick::until_next(self.settings.gossip_interval),
-                None => self.settings.gossip_interval,
+            let interval = self.settings.gossip_interval;
+            // Members take turns at an archive by their recent reports.
+            let may_skip = agreed.is_some() && self.archive.own().is_none();
+            let is_urgent = tokio::select! {
+                biased;
+                () = self.catch_up_now.notified() => true,
+                () = tick::next(interval), if may_skip => false,
+                // A growing log needs a whole interval to show that it does not stand still.
+                () = tokio::time::sleep(interval), if !may_skip => false,
             };
-            let is_urgent = tokio::time::timeout(pause, self.catch_up_now.notified())
-                .await
-                .is_ok();
             let Some(membership) = self.membership() else {
                 continue;
             };
@@ -84,9 +86,11 @@ impl Segment {
             let state = Some((view, membership.clone()));
             let has_news =
                 self.has_differing_peer.swap(false, Ordering::Relaxed) || is_urgent || !self.is_log_sound();
-            // Members take turns at an archive by their recent reports.
-            if state == agreed && !has_news && self.archive.own().is_none() && skipped < SKIPPED_ROUNDS {
+            if may_skip && state == agreed && !has_news && skipped < SKIPPED_ROUNDS {
                 skipped += 1;
+                if tick::should_disconnect() {
+                    clients.clear();
+                }
                 continue;
             }
             clients.retain(|address, _| membership.members.iter().any(|member| member.address == *address));
@@ -288,6 +292,7 @@ impl Segment {
         self.check_context(&question.context)?;
         if question.intact != self.log.scl() {
             self.has_differing_peer.store(true, Ordering::Relaxed);
+            tick::note_activity();
         }
         let offer = question
             .asker

@@ -312,6 +312,9 @@ impl Segment {
         let view = view_of(&guarded.machine);
         self.view.send_if_modified(|published| {
             let changed = *published != view;
+            if changed {
+                crate::tick::note_activity();
+            }
             *published = view;
             changed
         });

@@ -134,6 +134,7 @@ impl Segment {
         if !self.log.is_waiting_for_space() {
             return;
         }
+        tick::note_activity();
         if self.log.try_disk_again().is_ok() {
             tracing::info!(node = %self.settings.node, "there is room on the disk again");
             let mut guarded = self.state.lock();

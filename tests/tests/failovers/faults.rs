@@ -3,12 +3,13 @@
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 
-use deployment::{Signal, descendants, kill, uri_of_all};
+use deployment::{Settings, Signal, descendants, kill, uri_of_all};
+use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::{sql, wait_for};
 use postgres::error::SqlState;
 use postgres::{Client, NoTls};
 
-use crate::group::{Group, PATIENCE, log, psql, wait_until};
+use crate::group::{Group, PATIENCE, log, psql, start, wait_until};
 
 fn assert_is_refusal(error: &postgres::Error) {
     assert_eq!(
@@ -175,4 +176,44 @@ fn a_replica_that_fails_to_take_over_goes_on_as_a_replica_and_tries_again() {
         2
     );
     assert_eq!(sql::value(&mut group.cluster.connect(), "SELECT a FROM t"), "0");
+}
+
+/// The writer has no `primary_conninfo`, and so learns only from the nodes' answers that it may be succeeded.
+#[test]
+fn an_idle_writer_has_a_longer_lease_until_it_gets_a_replica() {
+    // Longer than the lease with which a server starts.
+    const LEASE_MS: u64 = 6000;
+    let settings = Settings::default()
+        .with("pg_quorum.lease", LEASE_MS)
+        .with("autovacuum", "off");
+    let plan = Plan {
+        settings,
+        ..Plan::default()
+    };
+    let mut cluster = Cluster::start_with("idle-writer", plan);
+    sql::execute(
+        &mut cluster.connect(),
+        "CREATE EXTENSION pg_quorum; CREATE TABLE t AS SELECT 0 AS a",
+    );
+    let has_longer_lease = |cluster: &Cluster| {
+        let mut nodes = cluster.status().into_iter();
+        nodes.any(|node| node.lease_remaining_ms > LEASE_MS)
+    };
+    assert!(!has_longer_lease(&cluster));
+    wait_for("the writer is idle", PATIENCE, || has_longer_lease(&cluster));
+
+    let replica = cluster.create_successor(1);
+    start(&replica);
+    wait_for("the writer knows of the replica", PATIENCE, || {
+        !has_longer_lease(&cluster)
+    });
+    let mut group = Group {
+        cluster,
+        replicas: vec![replica],
+    };
+    group.wait_until_all_follow();
+    assert_eq!(group.takeovers(), 0);
+    group.cluster.server.kill_everything().expect("kill the server");
+    group.wait_for_successor();
+    wait_until(&group.cluster.server, "a = 0 FROM t");
 }

@@ -320,7 +320,7 @@ impl Drop for Appender {
 }
 
 impl Shared {
-    fn vdl(&self) -> Lsn {
+    pub(crate) fn vdl(&self) -> Lsn {
         Lsn(self.vdl.load(Ordering::Acquire))
     }
 

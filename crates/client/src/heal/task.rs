@@ -17,6 +17,8 @@ use crate::{Attachment, NodeReport};
 
 /// How often to look at the members.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// The same while all are healthy and no WAL is written.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to pause after a step has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How often to look for former members whose nodes have come back.
@@ -69,6 +71,7 @@ impl Task {
         let origin = Instant::now();
         let mut planner = Planner::default();
         let mut pause = INTERVAL;
+        let mut vdl = self.shared.vdl();
         loop {
             tokio::time::sleep(pause).await;
             let (view, copies) = self.nodes.inspect().await;
@@ -84,8 +87,14 @@ impl Task {
             if !view.membership.is_joint() && decision != Decision::Wait(Waiting::Membership) {
                 self.retire_former_members(view.membership.version).await;
             }
+            let is_idle =
+                std::mem::replace(&mut vdl, self.shared.vdl()) == vdl && decision == Decision::Healthy;
             let outcome = self.carry_out(decision).await;
-            pause = if outcome.is_ok() { INTERVAL } else { RETRY_PAUSE };
+            pause = match outcome {
+                Ok(_) if is_idle => IDLE_INTERVAL,
+                Ok(_) => INTERVAL,
+                Err(_) => RETRY_PAUSE,
+            };
             self.warn(outcome.as_ref().err());
             progress.send_replace(HealingProgress {
                 activity: outcome.unwrap_or_else(|problem| problem),

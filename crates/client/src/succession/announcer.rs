@@ -17,6 +17,8 @@ use crate::{Attachment, ConfigError, Transport};
 const INTERVAL: Duration = Duration::from_millis(300);
 /// The same for a replica with a claim, which waits for the writer or for a rival.
 const CLAIM_INTERVAL: Duration = Duration::from_millis(15);
+/// The same for a writer that is idle and has no replicas. Its listing and the answers must not get too old in between.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The most answers that may wait to be recorded.
 const QUEUED_ANSWERS: usize = 16;
 
@@ -26,10 +28,16 @@ struct Answer {
     asked_at: Monotonic,
 }
 
+#[derive(Clone)]
+struct Orders {
+    announcement: Announcement,
+    is_idle: bool,
+}
+
 /// The tasks that announce one server, and the answers that they have received. Dropping it ends the tasks.
 pub struct Announcer {
     transport: Transport,
-    announcement: watch::Sender<Announcement>,
+    orders: watch::Sender<Orders>,
     /// The epoch and the addresses that the tasks use.
     target: Option<(Epoch, Membership)>,
     tasks: JoinSet<()>,
@@ -51,7 +59,10 @@ impl Announcer {
         let (sender, answers) = mpsc::channel(QUEUED_ANSWERS);
         let mut announcer = Announcer {
             transport,
-            announcement: watch::Sender::new(announcement),
+            orders: watch::Sender::new(Orders {
+                announcement,
+                is_idle: false,
+            }),
             target: None,
             tasks: JoinSet::new(),
             sender,
@@ -76,7 +87,7 @@ impl Announcer {
             tasks.spawn(announce_to(
                 NodeClient::new(&member.address, &self.transport)?,
                 attachment.context(member.segment),
-                self.announcement.subscribe(),
+                self.orders.subscribe(),
                 self.sender.clone(),
             ));
         }
@@ -87,11 +98,20 @@ impl Announcer {
 
     /// Replaces the announcement. A change of the claim or the lease is sent immediately, and the rest when it is due.
     pub fn set(&self, new: Announcement) {
-        self.announcement.send_if_modified(|current| {
+        self.orders.send_if_modified(|orders| {
+            let current = &mut orders.announcement;
             let is_urgent = (current.report.claim, current.lease) != (new.report.claim, new.lease);
             *current = new;
             is_urgent
         });
+    }
+
+    /// Lets a writer that no replica could succeed announce itself less often. Its lease gets longer by as much as the interval
+    /// does, so that it bears the same delays. The recorded answers leave that addition out, because the next announcement may
+    /// take it back.
+    pub fn set_idle(&self, is_idle: bool) {
+        self.orders
+            .send_if_modified(|orders| std::mem::replace(&mut orders.is_idle, is_idle) != is_idle);
     }
 
     /// Waits for answers, at most for `longest`, and records them. No answer is lost if the wait is canceled.
@@ -115,15 +135,21 @@ impl Announcer {
 async fn announce_to(
     node: NodeClient,
     context: RequestContext,
-    mut announcements: watch::Receiver<Announcement>,
+    mut orders: watch::Receiver<Orders>,
     answers: mpsc::Sender<Answer>,
 ) {
     loop {
-        let announcement = announcements.borrow_and_update().clone();
+        let Orders {
+            mut announcement,
+            is_idle,
+        } = orders.borrow_and_update().clone();
         let interval = match announcement.report.claim {
             Some(_) => CLAIM_INTERVAL,
+            None if is_idle => IDLE_INTERVAL,
             None => INTERVAL,
         };
+        let addition = interval.saturating_sub(INTERVAL);
+        announcement.lease += addition;
         let request = v1::AnnounceRequest::from((context, announcement));
         let asked_at = lease_clock();
         let outcome = outlook_of(node.succession().announce(request)).await;
@@ -131,10 +157,11 @@ async fn announce_to(
         let elapsed = lease_clock().0.as_nanos() % interval.as_nanos();
         let mut pause = interval - Duration::from_nanos_u128(elapsed);
         // Failures are reported by those who send log to the segment, or read from it.
-        if let Ok(outlook) = outcome {
+        if let Ok(mut outlook) = outcome {
             if !outlook.lease_remaining.is_zero() {
                 pause = pause.min(outlook.lease_remaining);
             }
+            outlook.lease_remaining = outlook.lease_remaining.saturating_sub(addition);
             let answer = Answer {
                 segment: context.segment,
                 outlook,
@@ -144,7 +171,7 @@ async fn announce_to(
                 return;
             }
         }
-        if let Ok(Err(_dropped)) = tokio::time::timeout(pause, announcements.changed()).await {
+        if let Ok(Err(_dropped)) = tokio::time::timeout(pause, orders.changed()).await {
             return;
         }
     }

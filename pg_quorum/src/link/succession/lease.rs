@@ -16,8 +16,11 @@ use crate::shared::SharedState;
 
 /// How long to renew the lease for a link worker whose main thread hangs, for example on the local disk.
 const HANG_PATIENCE: Duration = Duration::from_secs(20);
-/// How long to sleep at most.
+/// How long to sleep at most: while the writer is active, and while it is idle. Answers normally come sooner.
 const TICK: Duration = Duration::from_millis(400);
+const IDLE_TICK: Duration = Duration::from_millis(1100);
+/// How long a writer without replicas must have written nothing to count as idle.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 /// The lease for the shutdown checkpoint, which is written after the link worker has left.
 const SHUTDOWN_LEASE: Duration = Duration::from_secs(15);
 /// How long to wait for its confirmation, and how often to check.
@@ -128,6 +131,7 @@ impl LeaseThread {
     #[tokio::main(flavor = "current_thread")]
     async fn run(mut self) -> anyhow::Result<()> {
         let mut running = None;
+        let (mut vdl, mut written_at) = (self.state.vdl(), Instant::now());
         while self.terms.has_changed().is_ok() {
             let terms = *self.terms.borrow_and_update();
             if terms.confirmed_at.elapsed() >= HANG_PATIENCE {
@@ -150,10 +154,15 @@ impl LeaseThread {
                     self.transport.clone(),
                 )?),
             };
+            if std::mem::replace(&mut vdl, self.state.vdl()) != vdl {
+                written_at = Instant::now();
+            }
+            let is_idle = written_at.elapsed() >= IDLE_AFTER && !self.state.succession.needs_lease();
+            announcer.set_idle(is_idle);
             announcer.set(announcement);
             announcer.follow(&attachment)?;
             tokio::select! {
-                () = announcer.receive(TICK) => {}
+                () = announcer.receive(if is_idle { IDLE_TICK } else { TICK }) => {}
                 _ = self.terms.changed() => {}
             }
             self.publish(announcer.outlooks(), &attachment, terms);

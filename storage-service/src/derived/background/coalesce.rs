@@ -33,6 +33,7 @@ use crate::derived::state::pins::PinnedPositions;
 use crate::derived::state::resets::{Dropped, ResetId};
 use crate::derived::state::{Plan, State};
 use crate::derived::store::{Space, StoreBatch, VersionKey};
+use crate::tick;
 
 /// A page with at least this many records in a round counts as hot: it changes all the time.
 const HOT_PAGE_RECORDS: usize = 512;
@@ -125,7 +126,11 @@ fn wait_for_work(engine: &Engine) {
     if has_log || is_wanted(engine, applied) {
         engine.pause(POLL);
     } else {
-        let longest = engine.settings.idle_before_round.clamp(POLL, IDLE_POLL);
+        let longest = match tick::is_idle() {
+            // The indexing thread ends this sleep when log arrives.
+            true => tick::IDLE_INTERVAL,
+            false => engine.settings.idle_before_round.clamp(POLL, IDLE_POLL),
+        };
         let is_awake = |wanted| wanted > applied || engine.is_stopping();
         engine.store_demand.sleep(longest, is_awake);
     }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -21,6 +21,7 @@ use crate::derived::state::index::IndexEntry;
 use crate::derived::state::marks::Mark;
 use crate::derived::state::meta_key::{MetaKey, MetaValue};
 use crate::derived::state::record_changes::{Changes, Known, SizeCache};
+use crate::tick;
 
 /// How long to let records accumulate before indexing them: after much log, and after little.
 const SHORT_GATHERING: Duration = Duration::from_millis(20);
@@ -49,7 +50,12 @@ pub fn run(engine: &Arc<Engine>) {
                 let indexed = engine.state.read().indexed;
                 let is_much =
                     indexed.bytes_since(std::mem::replace(&mut gathered_after, indexed)) >= MUCH_BYTES;
+                let waiting_since = Instant::now();
                 wait_for_log(engine, &mut view);
+                if waiting_since.elapsed() >= tick::IDLE_AFTER / 2 {
+                    // The coalescing thread may have found the process idle.
+                    engine.store_demand.wake();
+                }
                 gather(engine, if is_much { SHORT_GATHERING } else { LONG_GATHERING });
             }
             Err(DerivedError::Stopping) => return,

@@ -55,6 +55,7 @@ impl UnbuildablePages {
             Entry::Vacant(free) => {
                 tracing::error!(%key, why, "a page cannot be built here and is refused");
                 free.insert((changed, why.clone()));
+                crate::tick::note_activity();
             }
         }
     }
