@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
@@ -46,6 +46,8 @@ pub struct Engine {
     pub damage: Mutex<Option<String>>,
     /// Set while indexing waits for the copy of a database.
     pub is_copying_database: AtomicBool,
+    /// When coalescing was last asked to pause for an attach.
+    pub attach_expected_at: Mutex<Option<Instant>>,
     pub counters: Counters,
     pub unbuildable: UnbuildablePages,
     /// The end of a coalesced round.
@@ -142,6 +144,7 @@ impl Engine {
             has_failed: AtomicBool::new(false),
             damage: Mutex::default(),
             is_copying_database: AtomicBool::new(false),
+            attach_expected_at: Mutex::default(),
             counters: Counters::default(),
             unbuildable: UnbuildablePages::default(),
             round_end: Event::default(),

@@ -647,6 +647,14 @@ impl Derived {
         }
     }
 
+    /// Leaves processors and disk to a server that is about to attach: coalescing pauses for [`DerivedSettings::attach_pause`],
+    /// unless something waits for it. Returns immediately.
+    pub fn expect_attach(&self) {
+        if let Ok(engine) = self.engine() {
+            *engine.attach_expected_at.lock() = Some(Instant::now());
+        }
+    }
+
     /// Opens the store again after a failure, such as a full disk, if this is possible now. Called periodically.
     pub fn try_store_again(&self) {
         // Lock this first: while it is held, nothing else opens the store.

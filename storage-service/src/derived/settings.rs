@@ -20,6 +20,8 @@ pub struct DerivedSettings {
     pub round_wal_bytes: u64,
     /// How long to wait without new records before turning the existing log into pages.
     pub idle_before_round: Duration,
+    /// How long to build no pages when a server is about to attach.
+    pub attach_pause: Duration,
     /// Bytes of log to read and decode at a time.
     pub ingest_batch_bytes: usize,
     /// Number of pages that a thread builds and writes at a time.
@@ -92,6 +94,7 @@ impl Default for DerivedSettings {
             index_bytes: 128 << 20,
             round_wal_bytes: 512 << 20,
             idle_before_round: Duration::from_secs(10),
+            attach_pause: Duration::from_secs(3),
             ingest_batch_bytes: 1 << 20,
             pages_per_batch: 64,
             rest_factor: 3,

@@ -6,6 +6,7 @@
 //! behind, its progress is also reported by itself, because the writer waits for it.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use proto::convert::uuid_to_wire;
@@ -25,6 +26,10 @@ use crate::segment::{AppendOutcome, ack_of};
 /// An index that was last reported as this close to the end of the log is not reported by itself again, because no load waits
 /// for it. The reply to the next heartbeat has it.
 const INDEX_NEARLY_THERE: u64 = 512 << 10;
+
+/// The end of a stream that has lasted this long probably means that its writer is gone. Streams that break again and again must
+/// not keep pages from being built.
+const ESTABLISHED_AFTER: Duration = Duration::from_secs(10);
 
 /// The reply to send, if any, or the reason why the stream ends.
 type Outcome = Result<Option<AppendReply>, NoAnswer>;
@@ -46,6 +51,7 @@ pub struct AppendStream {
     partial: Option<Partial>,
     /// Whether a gap was reported and the writer has not gone back yet.
     in_gap: bool,
+    began: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -79,6 +85,7 @@ impl AppendStream {
             stalled: None,
             partial: None,
             in_gap: false,
+            began: Instant::now(),
             _permit: permit,
         })
     }
@@ -239,6 +246,14 @@ impl AppendStream {
                     member: uuid_to_wire(member.0),
                     address,
                 }),
+        }
+    }
+}
+
+impl Drop for AppendStream {
+    fn drop(&mut self) {
+        if self.began.elapsed() >= ESTABLISHED_AFTER {
+            self.open.derived.expect_attach();
         }
     }
 }

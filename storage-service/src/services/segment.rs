@@ -63,6 +63,7 @@ impl SegmentRpc for SegmentService {
         let outcome = match self.segments.find(&request.context).await {
             Ok(open) => blocking(&open.segment, |segment| segment.promise(request))
                 .await?
+                .inspect(|_| open.derived.expect_attach())
                 .map_err(|refused| *refused),
             Err(NoAnswer::Refused(refused)) => Err(refused),
             Err(NoAnswer::Failed(status)) => return Err(status),

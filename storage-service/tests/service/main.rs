@@ -1,6 +1,7 @@
 //! Tests of whole nodes and of their parts over real files. They are one program, because linking one for each file takes
 //! minutes.
 
+mod attach_pause;
 mod authority;
 mod clones;
 mod cuts;

@@ -40,6 +40,8 @@ const HOT_PAGE_RECORDS: usize = 512;
 /// How often to check whether a round is due: while there is log that has not become pages, and while there is none.
 const POLL: Duration = Duration::from_millis(100);
 const IDLE_POLL: Duration = Duration::from_secs(1);
+/// How often to check whether a pause for an attach must end.
+const ATTACH_POLL: Duration = Duration::from_millis(20);
 /// How long to wait before retrying a failed round.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How often to check whether deleted images take too much space.
@@ -56,6 +58,7 @@ pub fn run(engine: &Arc<Engine>) {
     let mut size = RoundSize::random();
     let mut reclaim_at = Instant::now() + RECLAIM_INTERVAL;
     while !engine.is_stopping() {
+        pause_for_attach(engine);
         if Instant::now() >= reclaim_at {
             let pause = reclaim_space(engine, &activity);
             reclaim_at = Instant::now() + pause;
@@ -117,6 +120,24 @@ impl RoundSize {
 /// Whether somebody has asked for a round beyond `applied`.
 fn is_wanted(engine: &Engine, applied: Lsn) -> bool {
     engine.store_demand.through() > applied
+}
+
+/// Sleeps while a server attaches, unless somebody waits for a round or the index needs its memory.
+fn pause_for_attach(engine: &Engine) {
+    let is_paused = || {
+        let expected_at = *engine.attach_expected_at.lock();
+        if expected_at.is_none_or(|at| at.elapsed() >= engine.settings.attach_pause) {
+            return false;
+        }
+        let (bytes, applied) = {
+            let state = engine.state.read();
+            (state.bytes(), state.applied)
+        };
+        bytes <= engine.settings.ample_index_bytes() && !is_wanted(engine, applied) && !engine.is_stopping()
+    };
+    while is_paused() {
+        std::thread::sleep(ATTACH_POLL);
+    }
 }
 
 /// Sleeps until a round may be due.
@@ -225,6 +246,7 @@ fn round(engine: &Arc<Engine>, target: Mark, activity: &Activity) -> Result<(), 
         .index
         .pending(target.lsn, threads, may_help_now, divide);
     let work = |portion: &Portion, scratch: &mut Scratch| {
+        pause_for_attach(engine);
         if engine.is_stopping() {
             return Err(DerivedError::Stopping);
         }
@@ -237,6 +259,7 @@ fn round(engine: &Arc<Engine>, target: Mark, activity: &Activity) -> Result<(), 
         Ok(superseded)
     };
     let superseded = threads.run(&pending.portions, may_help, work)?;
+    pause_for_attach(engine);
     let metas = persist(engine, &target)?;
     {
         let mut state = engine.state.write();
