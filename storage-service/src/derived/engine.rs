@@ -28,6 +28,7 @@ use crate::derived::state::resets::{Dropped, Resets};
 use crate::derived::state::{State, decode};
 use crate::derived::store::{PageStore, Space, StoreView};
 use crate::derived::wakeups::{Demand, Event};
+use crate::tick;
 
 /// The store and the in-memory state of a complete base, shared by readers and the background threads.
 pub struct Engine {
@@ -195,7 +196,7 @@ impl Engine {
 
     /// Notes why a thread cannot continue, and logs it once per reason.
     pub fn set_failure(&self, work: BackgroundWork, reason: &DerivedError) {
-        crate::tick::note_activity();
+        tick::note_activity();
         match reason {
             DerivedError::Store(_) | DerivedError::Panicked => self.has_failed.store(true, Ordering::Release),
             DerivedError::Damaged(problem) => *self.damage.lock() = Some(problem.clone()),

@@ -19,6 +19,7 @@ use crate::disk::Disk;
 use crate::log::DiskPressure;
 use crate::metrics::Latency;
 use crate::segment::{DerivedState, Segment, SegmentError, SegmentSettings};
+use crate::tick;
 
 const PAUSE_AFTER_PANIC: Duration = Duration::from_secs(1);
 /// How long to wait for work on other threads after the tasks have ended, and how often to check.
@@ -127,7 +128,7 @@ impl OpenSegment {
     }
 
     pub(super) fn start_tasks(&self) {
-        crate::tick::note_activity();
+        tick::note_activity();
         let OpenSegment { segment, derived, .. } = self;
         *self.tasks.lock() = vec![
             tokio::spawn(Arc::clone(&self.backtrack).run(Arc::clone(derived))),

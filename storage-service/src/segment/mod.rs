@@ -46,6 +46,7 @@ pub use meta_file::{FILE_NAME as META_FILE_NAME, MetaFileError};
 use crate::abort::AbortOnPanic;
 use crate::disk::{Disk, is_no_space};
 use crate::log::{DiskPressure, HotLog, LogError, LogObserver, LogSettings, LogView, OpenLog};
+use crate::tick;
 use catch_up::Peer;
 use meta_file::MetaFile;
 use slots::SlotsFile;
@@ -313,7 +314,7 @@ impl Segment {
         self.view.send_if_modified(|published| {
             let changed = *published != view;
             if changed {
-                crate::tick::note_activity();
+                tick::note_activity();
             }
             *published = view;
             changed

@@ -16,7 +16,7 @@ use super::setup::{Bench, Rig};
 
 const CLIENTS: u32 = 8;
 /// How long a new deployment takes to finish its background work.
-const SETTLING: Duration = Duration::from_secs(30);
+const SETTLING: Duration = Duration::from_secs(60);
 const IDLE_ROUND: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Default)]

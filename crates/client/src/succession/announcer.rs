@@ -28,8 +28,9 @@ struct Answer {
     asked_at: Monotonic,
 }
 
+/// What the tasks announce, and how often.
 #[derive(Clone)]
-struct Orders {
+struct Instructions {
     announcement: Announcement,
     is_idle: bool,
 }
@@ -37,7 +38,7 @@ struct Orders {
 /// The tasks that announce one server, and the answers that they have received. Dropping it ends the tasks.
 pub struct Announcer {
     transport: Transport,
-    orders: watch::Sender<Orders>,
+    instructions: watch::Sender<Instructions>,
     /// The epoch and the addresses that the tasks use.
     target: Option<(Epoch, Membership)>,
     tasks: JoinSet<()>,
@@ -59,7 +60,7 @@ impl Announcer {
         let (sender, answers) = mpsc::channel(QUEUED_ANSWERS);
         let mut announcer = Announcer {
             transport,
-            orders: watch::Sender::new(Orders {
+            instructions: watch::Sender::new(Instructions {
                 announcement,
                 is_idle: false,
             }),
@@ -87,7 +88,7 @@ impl Announcer {
             tasks.spawn(announce_to(
                 NodeClient::new(&member.address, &self.transport)?,
                 attachment.context(member.segment),
-                self.orders.subscribe(),
+                self.instructions.subscribe(),
                 self.sender.clone(),
             ));
         }
@@ -98,8 +99,8 @@ impl Announcer {
 
     /// Replaces the announcement. A change of the claim or the lease is sent immediately, and the rest when it is due.
     pub fn set(&self, new: Announcement) {
-        self.orders.send_if_modified(|orders| {
-            let current = &mut orders.announcement;
+        self.instructions.send_if_modified(|instructions| {
+            let current = &mut instructions.announcement;
             let is_urgent = (current.report.claim, current.lease) != (new.report.claim, new.lease);
             *current = new;
             is_urgent
@@ -110,8 +111,9 @@ impl Announcer {
     /// does, so that it bears the same delays. The recorded answers leave that addition out, because the next announcement may
     /// take it back.
     pub fn set_idle(&self, is_idle: bool) {
-        self.orders
-            .send_if_modified(|orders| std::mem::replace(&mut orders.is_idle, is_idle) != is_idle);
+        self.instructions.send_if_modified(|instructions| {
+            std::mem::replace(&mut instructions.is_idle, is_idle) != is_idle
+        });
     }
 
     /// Waits for answers, at most for `longest`, and records them. No answer is lost if the wait is canceled.
@@ -135,14 +137,14 @@ impl Announcer {
 async fn announce_to(
     node: NodeClient,
     context: RequestContext,
-    mut orders: watch::Receiver<Orders>,
+    mut instructions: watch::Receiver<Instructions>,
     answers: mpsc::Sender<Answer>,
 ) {
     loop {
-        let Orders {
+        let Instructions {
             mut announcement,
             is_idle,
-        } = orders.borrow_and_update().clone();
+        } = instructions.borrow_and_update().clone();
         let interval = match announcement.report.claim {
             Some(_) => CLAIM_INTERVAL,
             None if is_idle => IDLE_INTERVAL,
@@ -171,7 +173,7 @@ async fn announce_to(
                 return;
             }
         }
-        if let Ok(Err(_dropped)) = tokio::time::timeout(pause, orders.changed()).await {
+        if let Ok(Err(_dropped)) = tokio::time::timeout(pause, instructions.changed()).await {
             return;
         }
     }

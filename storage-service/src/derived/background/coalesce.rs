@@ -79,6 +79,8 @@ pub fn run(engine: &Arc<Engine>) {
                 Ok(()) => {
                     engine.clear_failure(BackgroundWork::Coalescing);
                     engine.round_end.notify();
+                    // The log can be trimmed now.
+                    tick::note_activity();
                     size = match is_out_of_turn {
                         true => RoundSize::random(),
                         false => RoundSize::FULL,

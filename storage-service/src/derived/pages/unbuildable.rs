@@ -12,6 +12,7 @@ use types::{Lsn, PageKey};
 
 use super::build_page::BuiltPage;
 use super::stored_page::StoredPage;
+use crate::tick;
 
 /// Maximum number of pages to remember. If there are more, the disk is beyond this kind of repair. The others are still
 /// refused, and noted when they are read again.
@@ -55,7 +56,7 @@ impl UnbuildablePages {
             Entry::Vacant(free) => {
                 tracing::error!(%key, why, "a page cannot be built here and is refused");
                 free.insert((changed, why.clone()));
-                crate::tick::note_activity();
+                tick::note_activity();
             }
         }
     }
