@@ -71,31 +71,48 @@ pub fn cpu_seconds(pid: u32) -> Result<f64> {
     Ok(ticks / TICKS_PER_SECOND)
 }
 
+/// The time of all processors since the machine's start, in ticks (the first line of `/proc/stat`, proc(5)).
+pub struct ProcessorTicks {
+    /// All time that was not stolen.
+    pub available: f64,
+    pub idle: f64,
+    /// The time in which the hypervisor has run something else, although this machine had work.
+    pub stolen: f64,
+}
+
+impl ProcessorTicks {
+    pub fn now() -> Result<ProcessorTicks> {
+        let text = fs::read_to_string("/proc/stat")?;
+        let fields = text.split_whitespace().skip(1).take(8);
+        let uses: Vec<f64> = fields.flat_map(str::parse).collect();
+        let [_, _, _, idle, _, _, _, stolen] = uses[..] else {
+            anyhow::bail!("/proc/stat does not begin with eight numbers");
+        };
+        Ok(ProcessorTicks {
+            available: uses.iter().sum::<f64>() - stolen,
+            idle,
+            stolen,
+        })
+    }
+
+    /// Returns the share of the time since `before` that was stolen.
+    pub fn stolen_share_since(&self, before: &ProcessorTicks) -> f64 {
+        let stolen = self.stolen - before.stolen;
+        stolen / (stolen + self.available - before.available)
+    }
+}
+
 /// Waits, for some seconds at most, until the processors are mostly idle, so that one run's background work does not slow the
 /// next one.
 pub fn wait_until_quiet() -> Result<()> {
     const LOOK: Duration = Duration::from_millis(150);
     const LOOKS: u32 = 40;
     const IDLE_SHARE: f64 = 0.75;
-    // The first line has the ticks of all processors by their use, of which the fourth is idleness (proc(5)).
-    let ticks = || {
-        let text = fs::read_to_string("/proc/stat")?;
-        let uses: Vec<f64> = text
-            .split_whitespace()
-            .skip(1)
-            .take(7)
-            .flat_map(str::parse)
-            .collect();
-        anyhow::Ok((
-            *uses.get(3).context("/proc/stat has no idle time")?,
-            uses.iter().sum::<f64>(),
-        ))
-    };
     for _ in 0..LOOKS {
-        let before = ticks()?;
+        let before = ProcessorTicks::now()?;
         std::thread::sleep(LOOK);
-        let after = ticks()?;
-        if after.0 - before.0 >= IDLE_SHARE * (after.1 - before.1) {
+        let after = ProcessorTicks::now()?;
+        if after.idle - before.idle >= IDLE_SHARE * (after.available - before.available) {
             break;
         }
     }

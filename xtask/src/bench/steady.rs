@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::comparison::lineup;
 use super::figure::{Figures, Plot, quantile};
-use super::kernel::proc_number;
+use super::kernel::{ProcessorTicks, proc_number};
 use super::peers::{Conditions, Peer};
 use super::positions::lag_mb;
 use super::psql::{fill, latencies_ms, number, pgbench_command};
@@ -45,9 +45,10 @@ fn endure(bench: &Bench<'_>, peer: Peer, figures: &mut Figures) -> Result<f64> {
         ))
     };
     let (before, started) = (written()?, Instant::now());
-    let [mut throughput, mut memory, mut lag, mut tails] = [const { Vec::new() }; 4];
+    let [mut throughput, mut memory, mut lag, mut tails, mut stolen] = [const { Vec::new() }; 5];
     let mut latencies = Vec::new();
     for _ in 0..bench.options.steady_minutes * 60 / SLICE_SECONDS {
+        let ticks = ProcessorTicks::now()?;
         let mut slice = latencies_ms(
             server,
             &mut pgbench_command(server, CLIENTS, SLICE_SECONDS),
@@ -57,6 +58,7 @@ fn endure(bench: &Bench<'_>, peer: Peer, figures: &mut Figures) -> Result<f64> {
         throughput.push((at, slice.len() as f64 / f64::from(SLICE_SECONDS)));
         // Unlike the ratio of the whole run, these do not include the drift of the machine's speed.
         tails.push((at, quantile(&mut slice, 99) / quantile(&mut slice, 50)));
+        stolen.push((at, 100.0 * ProcessorTicks::now()?.stolen_share_since(&ticks)));
         memory.push((at, proc_number(nodes, "status", "VmRSS:")? / 1000.0));
         // This build's tool may not speak to the baseline's nodes.
         if peer == Peer::Quorum {
@@ -68,6 +70,11 @@ fn endure(bench: &Bench<'_>, peer: Peer, figures: &mut Figures) -> Result<f64> {
     for (title, y, points) in [
         ("Steady load: throughput", "transactions/s", &throughput),
         ("Steady load: p99 against p50", "ratio", &tails),
+        (
+            "Steady load: processor time that the hypervisor took",
+            "%",
+            &stolen,
+        ),
         ("Steady load: memory of six nodes", "MB", &memory),
         ("Steady load: log that is not indexed", "MB", &lag),
     ] {
