@@ -11,6 +11,7 @@
 
 mod abort;
 pub mod access;
+pub mod clock;
 pub mod derived;
 pub mod disk;
 pub mod log;
@@ -19,4 +20,3 @@ pub mod node;
 mod own_thread;
 pub mod segment;
 pub mod services;
-mod tick;

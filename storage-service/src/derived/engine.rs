@@ -28,7 +28,6 @@ use crate::derived::state::resets::{Dropped, Resets};
 use crate::derived::state::{State, decode};
 use crate::derived::store::{PageStore, Space, StoreView};
 use crate::derived::wakeups::{Demand, Event};
-use crate::tick;
 
 /// The store and the in-memory state of a complete base, shared by readers and the background threads.
 pub struct Engine {
@@ -47,6 +46,8 @@ pub struct Engine {
     pub damage: Mutex<Option<String>>,
     /// Set while indexing waits for the copy of a database.
     pub is_copying_database: AtomicBool,
+    /// Whether the index takes more than [`DerivedSettings::ample_index_bytes`]. Can be read without the state's lock.
+    pub is_memory_short: AtomicBool,
     /// When coalescing was last asked to pause for an attach.
     pub attach_expected_at: Mutex<Option<Instant>>,
     pub counters: Counters,
@@ -134,6 +135,7 @@ impl Engine {
         indexed.all.send_replace(state.indexed);
         indexed.with_room.send_replace(state.indexed);
         Ok(Engine {
+            unbuildable: UnbuildablePages::new(settings.clock.clone()),
             base,
             settings,
             store,
@@ -145,9 +147,9 @@ impl Engine {
             has_failed: AtomicBool::new(false),
             damage: Mutex::default(),
             is_copying_database: AtomicBool::new(false),
+            is_memory_short: AtomicBool::new(false),
             attach_expected_at: Mutex::default(),
             counters: Counters::default(),
-            unbuildable: UnbuildablePages::default(),
             round_end: Event::default(),
             store_demand: Demand::default(),
             index_demand: Demand::default(),
@@ -185,6 +187,10 @@ impl Engine {
     pub fn publish_indexed(&self, state: &State) {
         self.indexed.all.send_replace(state.indexed);
         let is_short = state.bytes() > self.settings.ample_index_bytes();
+        if !self.is_memory_short.swap(is_short, Ordering::AcqRel) && is_short {
+            // This ends a pause for an attach.
+            self.store_demand.wake();
+        }
         self.indexed.with_room.send_modify(|with_room| {
             *with_room = if is_short {
                 state.indexed.min(*with_room)
@@ -196,7 +202,7 @@ impl Engine {
 
     /// Notes why a thread cannot continue, and logs it once per reason.
     pub fn set_failure(&self, work: BackgroundWork, reason: &DerivedError) {
-        tick::note_activity();
+        self.settings.clock.note_activity();
         match reason {
             DerivedError::Store(_) | DerivedError::Panicked => self.has_failed.store(true, Ordering::Release),
             DerivedError::Damaged(problem) => *self.damage.lock() = Some(problem.clone()),

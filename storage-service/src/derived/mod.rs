@@ -53,7 +53,6 @@ pub use snapshots::{
 };
 pub use state::redo_threads::RedoThreads;
 
-use crate::tick;
 use content::import::Import;
 use engine::{BackgroundWork, Engine, IndexProgress};
 
@@ -253,7 +252,7 @@ impl Derived {
 
     /// Notes that the store is missing or does not match the log, so that it is replaced with a copy of a peer's.
     pub fn set_damaged(&self, why: String) {
-        tick::note_activity();
+        self.settings.clock.note_activity();
         if let Some(running) = &*self.running.read() {
             *running.engine.damage.lock() = Some(why);
             return;
@@ -297,7 +296,7 @@ impl Derived {
     }
 
     fn start(&self, directory: &Path) -> Result<(), DerivedError> {
-        tick::note_activity();
+        self.settings.clock.note_activity();
         // The old threads must end before new ones start. The lock is not held while they do, nor while the store is
         // opened, which takes seconds for a large one: network tasks request the engine, and must learn immediately
         // that there is none.

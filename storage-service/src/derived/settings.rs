@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use types::Lsn;
 
+use crate::clock::Clock;
 use crate::derived::state::redo_threads::RedoThreads;
 use crate::derived::store::{FjallSettings, StoreSettings};
 
@@ -42,6 +43,8 @@ pub struct DerivedSettings {
     pub scrub_period: Duration,
     /// The threads that build pages. The nodes of a process share them.
     pub redo_threads: RedoThreads,
+    /// The clock for periodic tasks. A node puts its own here.
+    pub clock: Clock,
     pub store: StoreSettings,
     /// Start positions of the records to skip if they cannot be indexed. Any other record that cannot be indexed stops
     /// the index.
@@ -104,6 +107,7 @@ impl Default for DerivedSettings {
             copy_bytes_per_second: 4 << 30,
             scrub_period: Duration::from_secs(7 * 24 * 3600),
             redo_threads: RedoThreads::default(),
+            clock: Clock::default(),
             store: StoreSettings::default(),
             skipped_records: BTreeSet::new(),
         }

@@ -16,7 +16,6 @@ use types::Lsn;
 
 use crate::derived::{Derived, DerivedError, OpenSnapshot, Snapshot, remove_directory};
 use crate::log::{DiskPressure, HotLog, LogHold};
-use crate::tick;
 
 /// How many snapshots to make in the length of a window. Each may come to cost as much as the page store.
 const SNAPSHOTS_PER_WINDOW: u32 = 3;
@@ -115,13 +114,14 @@ impl Backtrack {
         if self.window.is_zero() {
             return;
         }
+        let clock = &derived.settings().clock;
         loop {
             let (this, derived) = (Arc::clone(&self), Arc::clone(&derived));
             let round = tokio::task::spawn_blocking(move || this.round(&derived, this.log.disk_pressure()));
             if let Err(error) = round.await.unwrap_or_else(|panic| Err(panic.into())) {
                 tracing::warn!(%error, "could not make a snapshot in {}", self.dir.display());
             }
-            tick::next(INTERVAL).await;
+            clock.tick(INTERVAL).await;
         }
     }
 

@@ -11,6 +11,7 @@ use token::TokenKeys;
 use types::{AzName, NodeName};
 
 use super::ArchiveSettings;
+use crate::clock::IdleSettings;
 use crate::derived::DerivedSettings;
 use crate::log::LogSettings;
 
@@ -41,6 +42,7 @@ pub struct NodeConfig {
     pub archive: Option<ArchiveSettings>,
     /// Further archives from which volumes may be restored.
     pub restore_from: Vec<Archive>,
+    pub idle: IdleSettings,
     pub log: LogSettings,
     pub derived: DerivedSettings,
     /// TLS for connections with clients and peers; `None` for connections in the clear.
@@ -69,6 +71,7 @@ impl NodeConfig {
             backtrack: Duration::ZERO,
             archive: None,
             restore_from: Vec::new(),
+            idle: IdleSettings::default(),
             log: LogSettings::default(),
             derived: DerivedSettings::default(),
             tls: None,

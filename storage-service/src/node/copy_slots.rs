@@ -19,7 +19,6 @@ use types::{Membership, SegmentId, SegmentMember};
 use super::mend;
 use crate::segment::Segment;
 use crate::segment::catch_up::{MAX_MESSAGE_BYTES, peer_channel};
-use crate::tick;
 
 /// How often to ask a peer. Four of the five have what this segment has missed, so they are asked in turn.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -36,8 +35,8 @@ pub async fn run(segment: Arc<Segment>) {
     let mut channels = Channels::new();
     let (mut was_answered, mut turn) = (false, 0);
     for round in 0_usize.. {
-        tick::next(INTERVAL).await;
-        if was_answered && tick::should_disconnect() && !round.is_multiple_of(IDLE_ROUNDS) {
+        segment.clock().tick(INTERVAL).await;
+        if was_answered && segment.clock().should_disconnect() && !round.is_multiple_of(IDLE_ROUNDS) {
             channels.clear();
             continue;
         }

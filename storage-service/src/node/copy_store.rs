@@ -20,8 +20,8 @@ use types::SegmentId;
 
 use super::mend;
 use crate::derived::{Derived, DerivedError, IncomingSnapshot, SnapshotListing};
+use crate::own_thread;
 use crate::segment::Segment;
-use crate::{own_thread, tick};
 
 /// How often to check whether a copy is needed.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
             tracing::error!("checking the page store has failed: {error}");
         }
         let Some(why) = derived.damage() else {
-            tick::next(INTERVAL).await;
+            segment.clock().tick(INTERVAL).await;
             continue;
         };
         tracing::warn!(node = %segment.settings().node, why, "copying the pages of a peer");

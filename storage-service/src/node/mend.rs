@@ -16,7 +16,6 @@ use wal::Page;
 use crate::derived::{Derived, UnbuildablePage};
 use crate::segment::Segment;
 use crate::segment::catch_up::peer_channel;
-use crate::tick;
 
 /// How often to check whether there are pages to mend.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -27,12 +26,12 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Runs until the task is aborted.
 pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
     loop {
-        tick::next(INTERVAL).await;
+        segment.clock().tick(INTERVAL).await;
         let pages = derived.unbuildable_pages(PAGES_PER_ROUND);
         if pages.is_empty() {
             continue;
         }
-        tick::note_activity();
+        segment.clock().note_activity();
         for (place, pages) in by_place(&pages) {
             mend_place(&segment, &derived, place, pages).await;
         }

@@ -14,12 +14,12 @@ use types::{Lsn, VolumeName};
 use super::archiver::{Archiver, Member, durable_end};
 use super::backtrack::Backtrack;
 use super::{NodeConfig, copy_slots, copy_store, mend, scrub};
-use crate::derived::{Derived, RecordLog};
+use crate::clock::Clock;
+use crate::derived::{Derived, DerivedSettings, RecordLog};
 use crate::disk::Disk;
 use crate::log::DiskPressure;
 use crate::metrics::Latency;
 use crate::segment::{DerivedState, Segment, SegmentError, SegmentSettings};
-use crate::tick;
 
 const PAUSE_AFTER_PANIC: Duration = Duration::from_secs(1);
 /// How long to wait for work on other threads after the tasks have ended, and how often to check.
@@ -77,6 +77,7 @@ impl OpenSegment {
         disk: Arc<dyn Disk>,
         dir: &Path,
         config: &NodeConfig,
+        clock: &Clock,
         name: Option<VolumeName>,
         unused_for: Duration,
     ) -> Result<OpenSegment, SegmentError> {
@@ -87,13 +88,17 @@ impl OpenSegment {
             gossip_interval: config.gossip_interval,
             log: config.log,
             tls: config.tls.clone(),
+            clock: clock.clone(),
         };
         let segment = Segment::open(disk, dir, settings, unused_for)?;
         let log: Arc<dyn RecordLog> = segment.log().clone();
         // The copies of the settings share the node's threads for redo.
         let derived = Derived::open(
             &dir.join("derived"),
-            config.derived.clone(),
+            DerivedSettings {
+                clock: clock.clone(),
+                ..config.derived.clone()
+            },
             log,
             segment.subscribe(),
         );
@@ -128,7 +133,7 @@ impl OpenSegment {
     }
 
     pub(super) fn start_tasks(&self) {
-        tick::note_activity();
+        self.segment.clock().note_activity();
         let OpenSegment { segment, derived, .. } = self;
         *self.tasks.lock() = vec![
             tokio::spawn(Arc::clone(&self.backtrack).run(Arc::clone(derived))),

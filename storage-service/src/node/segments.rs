@@ -33,6 +33,7 @@ pub use remove::Removal;
 
 use super::data_dir::{DataDir, io_error};
 use super::{DataDirError, NoAnswer, NodeConfig, OpenSegment, VolumeLabel};
+use crate::clock::Clock;
 use crate::disk::{Disk, is_no_space};
 use crate::segment::{ClosedSegment, META_FILE_NAME, PeerReports};
 
@@ -44,6 +45,7 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// The segments of one node.
 pub struct Segments {
     config: NodeConfig,
+    clock: Clock,
     dir: DataDir,
     entries: RwLock<BTreeMap<SegmentId, Arc<Entry>>>,
     /// The time at which each retired directory was retired, or found at the start.
@@ -164,6 +166,7 @@ impl Segments {
             .into_iter()
             .map(|segment| (segment, Entry::load(&dir, segment)));
         Ok(Segments {
+            clock: Clock::new(config.idle),
             entries: RwLock::new(entries.collect()),
             retired: Mutex::new(
                 retired
@@ -310,6 +313,7 @@ impl Segments {
                 Arc::clone(this.disk()),
                 &this.dir.segment(segment),
                 &this.config,
+                &this.clock,
                 name,
                 unused_for,
             )

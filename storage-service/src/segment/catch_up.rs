@@ -18,7 +18,6 @@ use types::{Epoch, Lsn, Membership, NodeName, SegmentId, SegmentMember};
 
 use super::Segment;
 use crate::log::RecordRun;
-use crate::tick;
 
 /// The largest chunk of log that a peer sends at once, unless a single record is larger.
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -75,7 +74,7 @@ impl Segment {
             let is_urgent = tokio::select! {
                 biased;
                 () = self.catch_up_now.notified() => true,
-                () = tick::next(interval), if may_skip => false,
+                () = self.clock().tick(interval), if may_skip => false,
                 // A growing log needs a whole interval to show that it does not stand still.
                 () = tokio::time::sleep(interval), if !may_skip => false,
             };
@@ -88,7 +87,7 @@ impl Segment {
                 self.has_differing_peer.swap(false, Ordering::Relaxed) || is_urgent || !self.is_log_sound();
             if may_skip && state == agreed && !has_news && skipped < SKIPPED_ROUNDS {
                 skipped += 1;
-                if tick::should_disconnect() {
+                if self.clock().should_disconnect() {
                     clients.clear();
                 }
                 continue;
@@ -292,7 +291,7 @@ impl Segment {
         self.check_context(&question.context)?;
         if question.intact != self.log.scl() {
             self.has_differing_peer.store(true, Ordering::Relaxed);
-            tick::note_activity();
+            self.clock().note_activity();
         }
         let offer = question
             .asker

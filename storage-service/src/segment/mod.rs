@@ -44,9 +44,9 @@ pub use closed::{ClosedSegment, PeerReports};
 pub use meta_file::{FILE_NAME as META_FILE_NAME, MetaFileError};
 
 use crate::abort::AbortOnPanic;
+use crate::clock::Clock;
 use crate::disk::{Disk, is_no_space};
 use crate::log::{DiskPressure, HotLog, LogError, LogObserver, LogSettings, LogView, OpenLog};
-use crate::tick;
 use catch_up::Peer;
 use meta_file::MetaFile;
 use slots::SlotsFile;
@@ -82,6 +82,8 @@ pub struct SegmentSettings {
     pub log: LogSettings,
     /// TLS for connections to peers; `None` for connections in the clear.
     pub tls: Option<Tls>,
+    /// The node's clock for periodic tasks.
+    pub clock: Clock,
 }
 
 /// The segment cannot be opened.
@@ -242,6 +244,10 @@ impl Segment {
         &self.settings
     }
 
+    pub fn clock(&self) -> &Clock {
+        &self.settings.clock
+    }
+
     pub fn log(&self) -> &Arc<HotLog> {
         &self.log
     }
@@ -314,7 +320,7 @@ impl Segment {
         self.view.send_if_modified(|published| {
             let changed = *published != view;
             if changed {
-                tick::note_activity();
+                self.clock().note_activity();
             }
             *published = view;
             changed

@@ -8,7 +8,6 @@ use types::Lsn;
 
 use super::Segment;
 use crate::log::Needs;
-use crate::tick;
 
 /// How often to do a round of upkeep.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -22,7 +21,7 @@ impl Segment {
     pub async fn keep_up(self: Arc<Segment>) {
         let mut round: u32 = 0;
         loop {
-            tick::next(INTERVAL).await;
+            self.clock().tick(INTERVAL).await;
             round = round.wrapping_add(1);
             let segment = Arc::clone(&self);
             let work = move || {
@@ -134,7 +133,7 @@ impl Segment {
         if !self.log.is_waiting_for_space() {
             return;
         }
-        tick::note_activity();
+        self.clock().note_activity();
         if self.log.try_disk_again().is_ok() {
             tracing::info!(node = %self.settings.node, "there is room on the disk again");
             let mut guarded = self.state.lock();

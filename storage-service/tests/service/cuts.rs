@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorum::RequestContext;
 use quorum::segment::{AppendHeader, CreateRequest, PromiseRequest, StartRequest};
+use storage_service::clock::Clock;
 use storage_service::disk::RealDisk;
 use storage_service::log::{LogRecords, LogSettings};
 use storage_service::segment::{AppendOutcome, Segment, SegmentSettings};
@@ -65,6 +66,7 @@ impl Site {
             gossip_interval: Duration::from_secs(3600),
             log: LogSettings::default(),
             tls: None,
+            clock: Clock::default(),
         };
         let segment = open_segment(Arc::new(RealDisk), dir, settings);
         let member = SegmentMember {

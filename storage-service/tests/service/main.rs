@@ -18,6 +18,7 @@ mod derived_support;
 mod derived_unchanged;
 mod failovers;
 mod hot_log;
+mod idle_nodes;
 mod keepalive;
 mod large_record;
 mod log_output;

@@ -10,6 +10,7 @@ use quorum::catch_up::PeerReport;
 use quorum::segment::{AppendHeader, CreateRequest, PromiseRequest, StartRequest};
 use quorum::slots::{ReplicationSlot, SavedSlots, SlotsVersion};
 use quorum::{Refusal, RequestContext};
+use storage_service::clock::Clock;
 use storage_service::disk::{Disk, DiskFile, RealDisk, Room};
 use storage_service::log::LogSettings;
 use storage_service::segment::{AppendOutcome, DerivedState, Segment, SegmentSettings};
@@ -57,6 +58,7 @@ fn open(disk: Arc<dyn Disk>, dir: &Path, log: LogSettings) -> Arc<Segment> {
         gossip_interval: Duration::from_millis(50),
         log,
         tls: None,
+        clock: Clock::default(),
     };
     let segment = open_segment(disk, dir, settings);
     segment.set_derived(Arc::new(NothingNeeded));

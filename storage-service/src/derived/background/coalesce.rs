@@ -33,15 +33,12 @@ use crate::derived::state::pins::PinnedPositions;
 use crate::derived::state::resets::{Dropped, ResetId};
 use crate::derived::state::{Plan, State};
 use crate::derived::store::{Space, StoreBatch, VersionKey};
-use crate::tick;
 
 /// A page with at least this many records in a round counts as hot: it changes all the time.
 const HOT_PAGE_RECORDS: usize = 512;
 /// How often to check whether a round is due: while there is log that has not become pages, and while there is none.
 const POLL: Duration = Duration::from_millis(100);
 const IDLE_POLL: Duration = Duration::from_secs(1);
-/// How often to check whether a pause for an attach must end.
-const ATTACH_POLL: Duration = Duration::from_millis(20);
 /// How long to wait before retrying a failed round.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How often to check whether deleted images take too much space.
@@ -80,7 +77,7 @@ pub fn run(engine: &Arc<Engine>) {
                     engine.clear_failure(BackgroundWork::Coalescing);
                     engine.round_end.notify();
                     // The log can be trimmed now.
-                    tick::note_activity();
+                    engine.settings.clock.note_activity();
                     size = match is_out_of_turn {
                         true => RoundSize::random(),
                         false => RoundSize::FULL,
@@ -126,19 +123,20 @@ fn is_wanted(engine: &Engine, applied: Lsn) -> bool {
 
 /// Sleeps while a server attaches, unless somebody waits for a round or the index needs its memory.
 fn pause_for_attach(engine: &Engine) {
-    let is_paused = || {
+    loop {
         let expected_at = *engine.attach_expected_at.lock();
-        if expected_at.is_none_or(|at| at.elapsed() >= engine.settings.attach_pause) {
-            return false;
-        }
-        let (bytes, applied) = {
-            let state = engine.state.read();
-            (state.bytes(), state.applied)
+        let Some(rest) = expected_at.and_then(|at| engine.settings.attach_pause.checked_sub(at.elapsed()))
+        else {
+            return;
         };
-        bytes <= engine.settings.ample_index_bytes() && !is_wanted(engine, applied) && !engine.is_stopping()
-    };
-    while is_paused() {
-        std::thread::sleep(ATTACH_POLL);
+        let applied = engine.state.read().applied;
+        let is_over = |wanted| {
+            wanted > applied || engine.is_memory_short.load(Ordering::Acquire) || engine.is_stopping()
+        };
+        if is_over(engine.store_demand.through()) {
+            return;
+        }
+        engine.store_demand.sleep(rest, is_over);
     }
 }
 
@@ -149,9 +147,9 @@ fn wait_for_work(engine: &Engine) {
     if has_log || is_wanted(engine, applied) {
         engine.pause(POLL);
     } else {
-        let longest = match tick::is_idle() {
+        let longest = match engine.settings.clock.is_idle() {
             // The indexing thread ends this sleep when log arrives.
-            true => tick::IDLE_INTERVAL,
+            true => engine.settings.clock.idle_settings().interval,
             false => engine.settings.idle_before_round.clamp(POLL, IDLE_POLL),
         };
         let is_awake = |wanted| wanted > applied || engine.is_stopping();

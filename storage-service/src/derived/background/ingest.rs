@@ -21,7 +21,6 @@ use crate::derived::state::index::IndexEntry;
 use crate::derived::state::marks::Mark;
 use crate::derived::state::meta_key::{MetaKey, MetaValue};
 use crate::derived::state::record_changes::{Changes, Known, SizeCache};
-use crate::tick;
 
 /// How long to let records accumulate before indexing them: after much log, and after little.
 const SHORT_GATHERING: Duration = Duration::from_millis(20);
@@ -52,8 +51,8 @@ pub fn run(engine: &Arc<Engine>) {
                     indexed.bytes_since(std::mem::replace(&mut gathered_after, indexed)) >= MUCH_BYTES;
                 let waiting_since = Instant::now();
                 wait_for_log(engine, &mut view);
-                if waiting_since.elapsed() >= tick::IDLE_AFTER / 2 {
-                    // The coalescing thread may have found the process idle.
+                if waiting_since.elapsed() >= engine.settings.clock.idle_settings().after / 2 {
+                    // The coalescing thread may have found the node idle.
                     engine.store_demand.wake();
                 }
                 gather(engine, if is_much { SHORT_GATHERING } else { LONG_GATHERING });

@@ -12,7 +12,7 @@ use types::{Lsn, PageKey};
 
 use super::build_page::BuiltPage;
 use super::stored_page::StoredPage;
-use crate::tick;
+use crate::clock::Clock;
 
 /// Maximum number of pages to remember. If there are more, the disk is beyond this kind of repair. The others are still
 /// refused, and noted when they are read again.
@@ -28,14 +28,23 @@ pub struct UnbuildablePage {
 }
 
 /// The pages that currently cannot be built here.
-#[derive(Default)]
 pub struct UnbuildablePages {
     pages: Mutex<BTreeMap<PageKey, (Lsn, String)>>,
     /// Whether there are any pages, so that the many good pages do not need the lock.
     is_any: AtomicBool,
+    /// Wakes the task that requests the copies.
+    clock: Clock,
 }
 
 impl UnbuildablePages {
+    pub fn new(clock: Clock) -> UnbuildablePages {
+        UnbuildablePages {
+            pages: Mutex::default(),
+            is_any: AtomicBool::new(false),
+            clock,
+        }
+    }
+
     /// Notes the result of building `key`: the page cannot be built, or it can be built again.
     pub fn note(&self, key: PageKey, built: &BuiltPage) {
         let StoredPage::Unbuildable(why) = &built.page else {
@@ -56,7 +65,7 @@ impl UnbuildablePages {
             Entry::Vacant(free) => {
                 tracing::error!(%key, why, "a page cannot be built here and is refused");
                 free.insert((changed, why.clone()));
-                tick::note_activity();
+                self.clock.note_activity();
             }
         }
     }

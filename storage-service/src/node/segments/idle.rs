@@ -9,7 +9,6 @@ use super::{Condition, Entry, Removal, Segments};
 use crate::node::NoAnswer;
 use crate::node::archiver::Archiver;
 use crate::node::backtrack::Backtrack;
-use crate::tick;
 
 /// How often to check the segments.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -26,7 +25,7 @@ impl Segments {
             .await
             .unwrap_or_default();
         loop {
-            tick::next(INTERVAL).await;
+            self.clock.tick(INTERVAL).await;
             self.open_for_scrub(&mut scrubbed).await;
             self.open_for_archive(&mut unarchived, &mut archiving).await;
             for entry in self.entries() {

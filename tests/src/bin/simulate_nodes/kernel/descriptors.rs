@@ -97,11 +97,7 @@ impl Kernel {
             .iter()
             .filter(|(_, open)| open.machine == machine);
         for number in Vec::from_iter(own.map(|(&number, _)| number)) {
-            // The machines share the statics of one process, and the nodes' clock for periodic tasks is one of them. So another
-            // machine may still wake a dead one's runtime, through its counter.
-            if self.object(number) != Object::Counter {
-                self.close(number);
-            }
+            self.close(number);
         }
     }
 
