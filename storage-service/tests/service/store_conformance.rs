@@ -144,6 +144,73 @@ fn the_fjall_store_conforms() {
     check(|| FjallStore::open(directory.path(), &settings).unwrap());
 }
 
+#[test]
+fn the_fjall_store_conforms_with_incremental_writeback() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = FjallSettings {
+        pages_memtable_bytes: 1 << 20,
+        ..FjallSettings::default()
+    };
+    check(|| {
+        let store = FjallStore::open(directory.path(), &settings).unwrap();
+        store.set_incremental_writeback(true);
+        store
+    });
+}
+
+/// Memtables are written out by the committing threads and by the engine's. If one overtook another, a compaction would drop a
+/// deletion before it has met its version.
+#[test]
+fn deleted_versions_stay_gone_while_incremental_writeback_comes_and_goes() {
+    const THREADS: u8 = 3;
+    const VERSIONS: u64 = 300;
+    let directory = tempfile::tempdir().unwrap();
+    let settings = FjallSettings {
+        pages_memtable_bytes: 32 << 10,
+        value_file_bytes: 256 << 10,
+        ..FjallSettings::default()
+    };
+    let store = FjallStore::open(directory.path(), &settings).unwrap();
+    let rewrite = |thread: u8| {
+        for lsn in 1..=VERSIONS {
+            store.set_incremental_writeback(lsn % 7 != 0);
+            let (key, mut batch) = (vec![thread], StoreBatch::default());
+            batch.put(Space::Pages, &key, Lsn(lsn), vec![lsn as u8; 8192]);
+            batch.delete(
+                Space::Pages,
+                &VersionKey {
+                    key,
+                    lsn: Lsn(lsn - 1),
+                },
+            );
+            store.commit(batch).unwrap();
+            assert_eq!(newest(&store, &[thread], lsn - 1), None);
+            if lsn % 100 == 0 {
+                store.reclaim_space().unwrap();
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for thread in 0..THREADS {
+            scope.spawn(move || rewrite(thread));
+        }
+    });
+    store.flush(Space::Pages).unwrap();
+    drop(store);
+    let view = FjallStore::open(directory.path(), &settings).unwrap().view();
+    let kept: Vec<_> = view
+        .scan(Space::Pages, &[0], &[THREADS])
+        .map(Result::unwrap)
+        .collect();
+    assert_eq!(kept.len(), usize::from(THREADS));
+    for (version, value) in kept {
+        assert_eq!(
+            (version.lsn, &value[..]),
+            (Lsn(VERSIONS), &[VERSIONS as u8; 8192][..])
+        );
+    }
+}
+
 fn journal_bytes(directory: &Path) -> Vec<u8> {
     let paths = fs::read_dir(directory)
         .unwrap()

@@ -56,6 +56,7 @@ pub fn run(engine: &Arc<Engine>) {
     let mut reclaim_at = Instant::now() + RECLAIM_INTERVAL;
     while !engine.is_stopping() {
         pause_for_attach(engine);
+        engine.store.set_incremental_writeback(activity.is_busy(engine));
         if Instant::now() >= reclaim_at {
             let pause = reclaim_space(engine, &activity);
             reclaim_at = Instant::now() + pause;
@@ -147,6 +148,8 @@ fn wait_for_work(engine: &Engine) {
     if has_log || is_wanted(engine, applied) {
         engine.pause(POLL);
     } else {
+        // Whatever is written during this sleep is an import, which is not in the way of any appends.
+        engine.store.set_incremental_writeback(false);
         let longest = match engine.settings.clock.is_idle() {
             // The indexing thread ends this sleep when log arrives.
             true => engine.settings.clock.idle_settings().interval,
@@ -253,7 +256,9 @@ fn round(engine: &Arc<Engine>, target: Mark, activity: &Activity) -> Result<(), 
         let started = Instant::now();
         let superseded = write_images(engine, &pending, portion, target.lsn, scratch)?;
         // Leaves the machine to the foreground for a while.
-        if activity.is_busy(engine) {
+        let is_busy = activity.is_busy(engine);
+        engine.store.set_incremental_writeback(is_busy);
+        if is_busy {
             std::thread::sleep(started.elapsed() * engine.settings.rest_factor);
         }
         Ok(superseded)

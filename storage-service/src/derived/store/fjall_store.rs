@@ -9,9 +9,11 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use fjall::compaction::filter::Factory;
 use fjall::{
     AbstractTree, CompressionType, Database, Guard, Keyspace, KeyspaceCreateOptions, KvSeparationOptions,
     PersistMode, Readable, Snapshot,
@@ -21,6 +23,7 @@ use types::Lsn;
 
 use super::fjall_garbage::Collector;
 use super::fjall_snapshot::link_store;
+use super::fjall_writeback::Writeback;
 use super::{PageStore, Space, StoreBatch, StoreError, StoreView, Version, VersionKey};
 
 /// Limits of one store.
@@ -63,6 +66,9 @@ const MOST_RUNS: usize = 30;
 /// How often to check the progress of the engine's thread.
 const FLUSH_POLL: Duration = Duration::from_millis(2);
 
+/// The names of the keyspaces, in the order of [`Space`].
+const KEYSPACES: [&str; 2] = ["pages", "meta"];
+
 /// Size below which values stay in the tree: markers. The smallest compressed image is larger.
 const SEPARATION_THRESHOLD_BYTES: u32 = 32;
 
@@ -77,6 +83,8 @@ pub struct FjallStore {
     database: Database,
     pages: Keyspace,
     meta: Keyspace,
+    /// One for each of [`KEYSPACES`].
+    writebacks: [Arc<Writeback>; 2],
     settings: FjallSettings,
 }
 
@@ -122,7 +130,13 @@ impl FjallStore {
             // Earlier builds have used the journal. Its replay would bring back what was deleted since.
             empty_journal(directory).map_err(fjall::Error::Io)?;
         }
+        let writebacks: [Arc<Writeback>; 2] = Default::default();
+        let filters = writebacks.clone();
         let database = Database::builder(directory)
+            .with_compaction_filter_factories(Arc::new(move |name| {
+                let index = KEYSPACES.iter().position(|known| *known == name)?;
+                Some(Arc::clone(&filters[index]) as Arc<dyn Factory>)
+            }))
             .cache_size(settings.cache_bytes)
             .max_cached_files(Some(settings.open_files))
             .worker_threads(THREADS)
@@ -132,10 +146,12 @@ impl FjallStore {
             .separation_threshold(SEPARATION_THRESHOLD_BYTES)
             .file_target_size(settings.value_file_bytes)
             .staleness_threshold(settings.garbage_share);
-        let pages = database.keyspace("pages", || {
+        let pages = database.keyspace(KEYSPACES[Space::Pages as usize], || {
             KeyspaceCreateOptions::default().with_kv_separation(Some(separation))
         })?;
-        let meta = database.keyspace("meta", KeyspaceCreateOptions::default)?;
+        let meta = database.keyspace(KEYSPACES[Space::Meta as usize], KeyspaceCreateOptions::default)?;
+        writebacks[Space::Pages as usize].set_directory(pages.path());
+        writebacks[Space::Meta as usize].set_directory(meta.path());
         Ok(FjallStore {
             directory: directory.to_owned(),
             commits: RwLock::default(),
@@ -144,6 +160,7 @@ impl FjallStore {
             database,
             pages,
             meta,
+            writebacks,
             settings: settings.clone(),
         })
     }
@@ -155,8 +172,8 @@ impl FjallStore {
         }
     }
 
-    /// Puts a batch into the memtables, and has those written out that are large then.
-    fn apply(&self, batch: StoreBatch) -> Result<(), StoreError> {
+    /// Puts a batch into the memtables.
+    fn apply(&self, batch: StoreBatch) {
         let _memtables = self.memtables.lock();
         let sequence_number = self.database.supervisor.seqno.next();
         for (space, key, value) in batch.changes {
@@ -167,13 +184,31 @@ impl FjallStore {
             };
         }
         self.database.supervisor.snapshot_tracker.publish(sequence_number);
-        for (keyspace, most_bytes) in [
-            (&self.pages, self.settings.pages_memtable_bytes),
-            (&self.meta, self.settings.meta_memtable_bytes),
-        ] {
-            if keyspace.tree.active_memtable().size() >= most_bytes {
-                keyspace.rotate_memtable()?;
-            }
+    }
+
+    /// Begins a new memtable if the present one has `least_bytes`. The engine's thread writes the old one out, but it cannot do so
+    /// incrementally. For that, this thread writes it, as `AbstractTree::flush` would (lsm-tree 3.1.10).
+    fn rotate(&self, space: Space, least_bytes: u64) -> Result<(), StoreError> {
+        let (keyspace, writeback) = (self.keyspace(space), &self.writebacks[space as usize]);
+        let tree = &keyspace.tree;
+        let memtables = self.memtables.lock();
+        let memtable = tree.active_memtable();
+        if memtable.size() < least_bytes {
+            return Ok(());
+        }
+        // Memtables must become files in order. The lock keeps the engine from writing this one, and later ones before it.
+        let is_ours = writeback.is_incremental() && keyspace.sealed_memtable_count() == 0;
+        let flush_lock = is_ours.then(|| tree.get_flush_lock());
+        if !keyspace.rotate_memtable()? || flush_lock.is_none() {
+            return Ok(());
+        }
+        drop(memtables);
+        let mut output = writeback.begin();
+        let entries = memtable.iter().inspect(|_| output.on_entry()).map(Ok);
+        if let Some((tables, values)) = tree.flush_to_tables(entries).map_err(fjall::Error::from)? {
+            let unused_below = self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+            tree.register_tables(&tables, values.as_deref(), None, &[memtable.id()], unused_below)
+                .map_err(fjall::Error::from)?;
         }
         Ok(())
     }
@@ -224,15 +259,14 @@ impl PageStore for FjallStore {
                 || keyspace.tree.l0_run_count() >= MOST_RUNS
         };
         self.wait_while(|| is_behind(&self.pages) || is_behind(&self.meta))?;
-        self.apply(batch)
+        self.apply(batch);
+        self.rotate(Space::Pages, self.settings.pages_memtable_bytes)?;
+        self.rotate(Space::Meta, self.settings.meta_memtable_bytes)
     }
 
     fn flush(&self, space: Space) -> Result<(), StoreError> {
         let keyspace = self.keyspace(space);
-        {
-            let _memtables = self.memtables.lock();
-            keyspace.rotate_memtable()?;
-        }
+        self.rotate(space, 0)?;
         self.wait_while(|| keyspace.sealed_memtable_count() > 0)?;
         // The engine syncs each value file, but not its directory entry (lsm-tree 3.1.10, `BlobTree`).
         let values = keyspace.path().join("blobs");
@@ -254,6 +288,12 @@ impl PageStore for FjallStore {
 
     fn reclaim_space(&self) -> Result<bool, StoreError> {
         self.collector.lock().step(self, &self.pages)
+    }
+
+    fn set_incremental_writeback(&self, is_incremental: bool) {
+        for writeback in &self.writebacks {
+            writeback.set_incremental(is_incremental);
+        }
     }
 
     fn estimated_versions(&self, space: Space) -> u64 {

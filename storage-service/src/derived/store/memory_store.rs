@@ -178,6 +178,8 @@ impl PageStore for MemoryStore {
         Ok(false)
     }
 
+    fn set_incremental_writeback(&self, _is_incremental: bool) {}
+
     fn estimated_versions(&self, space: Space) -> u64 {
         self.0.read().space(space).len() as u64
     }

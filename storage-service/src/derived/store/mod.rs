@@ -8,6 +8,7 @@
 mod fjall_garbage;
 mod fjall_snapshot;
 mod fjall_store;
+mod fjall_writeback;
 mod memory_store;
 
 use std::path::Path;
@@ -159,6 +160,9 @@ pub trait PageStore: Send + Sync + 'static {
     /// # Errors
     /// The engine failed.
     fn reclaim_space(&self) -> Result<bool, StoreError>;
+
+    /// Sets whether files reach the disk in small pieces. That takes longer, but hardly delays the appends to a log on the same disk.
+    fn set_incremental_writeback(&self, is_incremental: bool);
 
     /// Returns an estimate of the number of versions in a space, which is not too low.
     fn estimated_versions(&self, space: Space) -> u64;
