@@ -148,7 +148,7 @@ fn wait_for_work(engine: &Engine) {
     if has_log || is_wanted(engine, applied) {
         engine.pause(POLL);
     } else {
-        // Whatever is written during this sleep is an import, which is not in the way of any appends.
+        // No records are arriving, and an import may begin during this sleep.
         engine.store.set_incremental_writeback(false);
         let longest = match engine.settings.clock.is_idle() {
             // The indexing thread ends this sleep when log arrives.

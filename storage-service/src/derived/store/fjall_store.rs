@@ -186,8 +186,8 @@ impl FjallStore {
         self.database.supervisor.snapshot_tracker.publish(sequence_number);
     }
 
-    /// Begins a new memtable if the present one has `least_bytes`. The engine's thread writes the old one out, but it cannot do so
-    /// incrementally. For that, this thread writes it, as `AbstractTree::flush` would (lsm-tree 3.1.10).
+    /// Begins a new memtable if the present one has `least_bytes`. Usually the engine's thread writes the old one out. With
+    /// incremental writeback, this thread does, like `AbstractTree::flush` (lsm-tree 3.1.10), unless an earlier one still waits.
     fn rotate(&self, space: Space, least_bytes: u64) -> Result<(), StoreError> {
         let (keyspace, writeback) = (self.keyspace(space), &self.writebacks[space as usize]);
         let tree = &keyspace.tree;
