@@ -1,14 +1,14 @@
 //! pg_quorum and its peers side by side, measured in turns.
 
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result};
 
 use super::figure::{Figures, median};
 use super::kernel::wait_until_quiet;
 use super::peers::{Conditions, Peer};
-use super::psql::fill;
+use super::psql::{fill, psql_command};
 use super::setup::{Bench, Rig};
 use crate::report;
 
@@ -100,9 +100,7 @@ pub fn in_turns(
 
 /// Commits every few seconds. Nodes that are idle build pages, which would take processor time from a peer's turn.
 fn keep_awake(rig: &mut Rig) -> Result<()> {
-    let mut command = Command::new(rig.server.binaries.postgres("psql"));
-    command.args(["--no-psqlrc", &rig.server.uri()]);
-    let mut psql = command
+    let mut psql = psql_command(&rig.server, "postgres")
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

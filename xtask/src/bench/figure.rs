@@ -32,6 +32,19 @@ pub struct Plot<'a> {
     pub y: &'a str,
 }
 
+/// The processor time that one kind of thread takes for one unit of work.
+#[derive(Serialize)]
+pub struct ProfileLine<'a> {
+    pub work: &'a str,
+    pub peer: &'a str,
+    pub threads: &'a str,
+    pub microseconds: f64,
+    /// The part of `microseconds` in the kernel.
+    pub kernel_microseconds: Option<f64>,
+    /// How often a thread was given a processor.
+    pub switches: Option<f64>,
+}
+
 /// The destination of the figures: standard output, and a file if one was named.
 pub struct Figures {
     file: Option<File>,
@@ -115,6 +128,11 @@ impl Figures {
     /// Reports a fact about the machine or the configuration.
     pub fn fact(&mut self, fact: &str, text: &str) -> Result<()> {
         self.write(&json!({ "fact": fact, "text": text }))
+    }
+
+    /// Reports one line of a profile.
+    pub fn profile(&mut self, line: &ProfileLine<'_>) -> Result<()> {
+        self.write(&json!({ "profile": line, "postgres": self.postgres }))
     }
 
     /// Reports one curve of a plot, unless it has no points.

@@ -7,7 +7,7 @@ use anyhow::Result;
 use deployment::ShutdownMode;
 
 use super::figure::Figures;
-use super::kernel::{bytes_below, proc_number, require_free};
+use super::kernel::{CpuSeconds, bytes_below, proc_number, require_free};
 use super::psql::fill;
 use super::setup::{Bench, Rig};
 use super::start::{last_line, seconds_behind, seconds_to_answer};
@@ -36,8 +36,12 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     report::detail(&format!("a cluster of {:.2} GB, stopped", cluster / 1e9));
     let nodes: Vec<u32> = rig.processes.iter().map(std::process::Child::id).collect();
     let written = |field| -> Result<f64> { nodes.iter().map(|pid| proc_number(*pid, "io", field)).sum() };
-    let cpu =
-        |nodes: &[u32]| -> Result<f64> { nodes.iter().map(|pid| super::kernel::cpu_seconds(*pid)).sum() };
+    let cpu = |nodes: &[u32]| -> Result<f64> {
+        nodes
+            .iter()
+            .map(|pid| Ok(CpuSeconds::of_process(*pid)?.total()))
+            .sum()
+    };
     let started = Instant::now();
     seconds_to_answer(&rig.server, "SELECT count(*) FROM pgbench_branches")?;
     let seconds = started.elapsed().as_secs_f64();

@@ -8,6 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use deployment::capture;
 
+/// `USER_HZ`, the same on every x86-64 Linux.
+pub const TICKS_PER_SECOND: f64 = 100.0;
+
 /// Returns one of the kernel's numbers about a process: in bytes from `io`, in kB from `status`.
 pub fn proc_number(pid: u32, file: &str, field: &str) -> Result<f64> {
     let path = format!("/proc/{pid}/{file}");
@@ -55,20 +58,38 @@ pub fn first_number(command: &mut Command) -> Result<f64> {
         .with_context(|| format!("{} printed {text:?}", command.get_program().display()))
 }
 
-/// Returns the CPU seconds that a process has used, in user and kernel mode.
-pub fn cpu_seconds(pid: u32) -> Result<f64> {
-    /// `USER_HZ`, the same on every x86-64 Linux.
-    const TICKS_PER_SECOND: f64 = 100.0;
-    let path = format!("/proc/{pid}/stat");
-    let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-    // After the name, which may contain anything, state is field 3, and utime and stime are fields 14 and 15 (proc(5)).
-    let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks: f64 = fields
-        .skip(11)
-        .take(2)
-        .filter_map(|field| field.parse::<f64>().ok())
-        .sum();
-    Ok(ticks / TICKS_PER_SECOND)
+/// The processor time that a process or a thread has used, by mode.
+pub struct CpuSeconds {
+    pub user: f64,
+    pub kernel: f64,
+}
+
+impl CpuSeconds {
+    pub fn of_process(pid: u32) -> Result<CpuSeconds> {
+        CpuSeconds::read(&format!("/proc/{pid}/stat"))
+    }
+
+    pub fn of_thread(id: u32) -> Result<CpuSeconds> {
+        CpuSeconds::read(&format!("/proc/{id}/task/{id}/stat"))
+    }
+
+    pub fn total(self) -> f64 {
+        self.user + self.kernel
+    }
+
+    fn read(path: &str) -> Result<CpuSeconds> {
+        let text = fs::read_to_string(path).with_context(|| format!("read {path}"))?;
+        // After the name, which may contain anything, state is field 3, and utime and stime are fields 14 and 15 (proc(5)).
+        let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace();
+        let ticks: Vec<f64> = fields.skip(11).take(2).flat_map(str::parse).collect();
+        let [user, kernel] = ticks[..] else {
+            anyhow::bail!("{path} has no processor times");
+        };
+        Ok(CpuSeconds {
+            user: user / TICKS_PER_SECOND,
+            kernel: kernel / TICKS_PER_SECOND,
+        })
+    }
 }
 
 /// The time of all processors since the machine's start, in ticks (the first line of `/proc/stat`, proc(5)).
@@ -76,6 +97,8 @@ pub struct ProcessorTicks {
     /// All time that was not stolen.
     pub available: f64,
     pub idle: f64,
+    /// Further idle time, in which a thread waited for the disk.
+    pub waiting_for_disk: f64,
     /// The time in which the hypervisor has run something else, although this machine had work.
     pub stolen: f64,
 }
@@ -85,12 +108,13 @@ impl ProcessorTicks {
         let text = fs::read_to_string("/proc/stat")?;
         let fields = text.split_whitespace().skip(1).take(8);
         let uses: Vec<f64> = fields.flat_map(str::parse).collect();
-        let [_, _, _, idle, _, _, _, stolen] = uses[..] else {
+        let [_, _, _, idle, waiting_for_disk, _, _, stolen] = uses[..] else {
             anyhow::bail!("/proc/stat does not begin with eight numbers");
         };
         Ok(ProcessorTicks {
             available: uses.iter().sum::<f64>() - stolen,
             idle,
+            waiting_for_disk,
             stolen,
         })
     }

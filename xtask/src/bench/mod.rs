@@ -18,6 +18,7 @@ mod figure;
 mod heal;
 mod idle_volumes;
 mod import;
+mod index_extensions;
 mod ingest;
 mod kernel;
 mod lag;
@@ -26,6 +27,7 @@ mod peers;
 mod pointread;
 mod positions;
 mod processor_time;
+mod profile;
 mod psql;
 mod recording;
 mod redo_records;
@@ -146,7 +148,7 @@ type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 const QUICK: usize = 3;
 const USUAL: usize = 9;
 
-const BENCHMARKS: [(&str, Benchmark); 37] = [
+const BENCHMARKS: [(&str, Benchmark); 38] = [
     ("commit", commit::run),
     ("commit-tmpfs", commit::on_tmpfs),
     ("where", processor_time::of_a_transaction),
@@ -158,6 +160,7 @@ const BENCHMARKS: [(&str, Benchmark); 37] = [
     ("steady", steady::run),
     ("restart-after-copy", workloads::restart_after_copy),
     ("beside-a-load", beside_a_load::run),
+    ("index-extensions", index_extensions::run),
     ("wire", wire::run),
     ("hint-bits", wire::hint_bits),
     ("redo-stream", redo_stream::run),

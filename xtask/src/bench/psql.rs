@@ -1,11 +1,12 @@
 //! SQL through psql, which is enough for the few values that the benchmarks need.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use deployment::{Server, capture};
 
 use crate::report;
@@ -20,26 +21,79 @@ pub fn psql(server: &Server, statements: &str) -> Result<String> {
 
 /// Like [`psql`], in the given database.
 pub fn psql_in(server: &Server, database: &str, statements: &str) -> Result<String> {
-    let mut command = Command::new(server.binaries.postgres("psql"));
-    command
-        .args([
-            "--no-psqlrc",
-            "--quiet",
-            "--tuples-only",
-            "--no-align",
-            "--set=ON_ERROR_STOP=1",
-            "--command",
-        ])
-        .arg(statements)
-        .arg(server.database_uri(database));
-    Ok(capture(&mut command)?.trim().to_owned())
+    let output = capture(psql_command(server, database).args(["--command", statements]))?;
+    Ok(output.trim().to_owned())
 }
 
 /// Returns a query's only value as a number.
 pub fn number(server: &Server, query: &str) -> Result<f64> {
-    let text = psql(server, query)?;
+    parse_number(query, &psql(server, query)?)
+}
+
+fn parse_number(query: &str, text: &str) -> Result<f64> {
     text.parse()
         .with_context(|| format!("{query} returned {text:?}, not a number"))
+}
+
+/// Returns a psql that prints bare values, and ends at the first error.
+pub fn psql_command(server: &Server, database: &str) -> Command {
+    let mut command = Command::new(server.binaries.postgres("psql"));
+    command.args([
+        "--no-psqlrc",
+        "--quiet",
+        "--tuples-only",
+        "--no-align",
+        "--set=ON_ERROR_STOP=1",
+        "--dbname",
+        &server.database_uri(database),
+    ]);
+    command
+}
+
+/// A session that stays open between statements, so that its process can be examined afterwards.
+pub struct Session {
+    psql: Child,
+    output: Lines<BufReader<ChildStdout>>,
+}
+
+impl Session {
+    /// Returns when the session is connected.
+    pub fn open(server: &Server) -> Result<Session> {
+        let mut command = psql_command(server, "postgres");
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut psql = command.spawn().context("start psql")?;
+        let output = BufReader::new(psql.stdout.take().context("psql has no output")?).lines();
+        let mut session = Session { psql, output };
+        session.run("")?;
+        Ok(session)
+    }
+
+    /// Runs statements, each in a transaction of its own unless they say otherwise. Returns what they print.
+    pub fn run(&mut self, statements: &str) -> Result<String> {
+        const END: &str = "end of the statements";
+        let input = self.psql.stdin.as_mut().context("psql has no input")?;
+        writeln!(input, "{statements};\n\\echo {END}")?;
+        let mut printed = Vec::new();
+        for line in &mut self.output {
+            match line? {
+                line if line == END => return Ok(printed.join("\n")),
+                line => printed.push(line),
+            }
+        }
+        bail!("psql has ended in {statements:?}")
+    }
+
+    /// Returns a query's only value as a number.
+    pub fn number(&mut self, query: &str) -> Result<f64> {
+        parse_number(query, &self.run(query)?)
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        // This closes psql's input first. An error has been reported by the statement that met it.
+        let _ = self.psql.wait();
+    }
 }
 
 /// Runs `pgbench -i`, then a checkpoint.

@@ -10,6 +10,7 @@ use super::comparison::{Comparison, in_turns, lineup};
 use super::figure::Figures;
 use super::kernel::require_free;
 use super::peers::{Conditions, Peer};
+use super::profile::Profile;
 use super::psql::{psql, script};
 use super::setup::Bench;
 use super::start::{last_line, seconds_to_answer};
@@ -68,21 +69,24 @@ pub fn ddl(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         "DO $$ BEGIN FOR i IN 1..{TABLES} LOOP \
          EXECUTE format('CREATE TABLE t%s (id int PRIMARY KEY, value text)', txid_current()); COMMIT; END LOOP; END $$"
     );
-    comparison
-        .measure(figures, "ddl", "tables/s", |_, rig| {
-            Ok(f64::from(TABLES) / seconds_of(&rig.server, &create)?)
-        })
-        .map(drop)
+    let mut profile = Profile::default();
+    comparison.measure(figures, "ddl", "tables/s", |peer, rig| {
+        profile.record_statements(peer, rig, &create, TABLES)
+    })?;
+    profile.report(figures, "a new table")
 }
 
 /// Each load goes to a new deployment, so that the disk holds one at a time.
 pub fn copy(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let peers = lineup(bench, &[Peer::Receivers]);
     let name = format!("copy_{}_mb", bench.options.copy_mb);
+    let mut profile = Profile::default();
     in_turns(&peers, bench.options.rounds, figures, &name, "MB/s", |index| {
-        load(bench, &peers[index].start(bench, Conditions::default())?.server)
-    })
-    .map(drop)
+        let rig = peers[index].start(bench, Conditions::default())?;
+        let (load, megabytes) = prepare_load(bench, &rig.server)?;
+        profile.record_statements(peers[index], &rig, &load, megabytes)
+    })?;
+    profile.report(figures, "1 MB of COPY")
 }
 
 /// Measures the time to the first answer after a SIGKILL at the end of a load.
@@ -91,7 +95,7 @@ pub fn restart_after_copy(bench: &Bench<'_>, figures: &mut Figures) -> Result<()
     let name = format!("restart_after_copy_{}_mb", bench.options.copy_mb);
     in_turns(&peers, bench.options.rounds, figures, &name, "s", |index| {
         let rig = peers[index].start(bench, Conditions::default())?;
-        load(bench, &rig.server)?;
+        psql(&rig.server, &prepare_load(bench, &rig.server)?.0)?;
         rig.server.kill_everything()?;
         let seconds = seconds_to_answer(&rig.server, "TABLE loaded LIMIT 1")?;
         report::detail(&last_line(&rig.server, "attached to volume")?);
@@ -100,8 +104,8 @@ pub fn restart_after_copy(bench: &Bench<'_>, figures: &mut Figures) -> Result<()
     .map(drop)
 }
 
-/// Returns the speed of COPY, in MB of input per second.
-fn load(bench: &Bench<'_>, server: &Server) -> Result<f64> {
+/// Creates a table and a file of rows. Returns a transaction that loads them, and the size of its input in MB.
+fn prepare_load(bench: &Bench<'_>, server: &Server) -> Result<(String, u32)> {
     require_free(
         &bench.root,
         f64::from(bench.options.copy_mb) / 1000.0 * DISK_SHARE,
@@ -116,11 +120,8 @@ fn load(bench: &Bench<'_>, server: &Server) -> Result<f64> {
         ),
     )?;
     let times = bench.options.copy_mb.div_ceil(INPUT_MB);
-    let seconds = seconds_of(
-        server,
-        &format!("COPY loaded FROM '{input}';").repeat(times as usize),
-    )?;
-    Ok(f64::from(times * INPUT_MB) / seconds)
+    let copies = format!("COPY loaded FROM '{input}';").repeat(times as usize);
+    Ok((format!("BEGIN; {copies} COMMIT"), times * INPUT_MB))
 }
 
 fn seconds_of(server: &Server, statements: &str) -> Result<f64> {

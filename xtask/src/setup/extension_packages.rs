@@ -1,5 +1,5 @@
-//! Debian's packages of third-party extensions and their sources, for the suite `extensions`. Installing them must not change
-//! the server's version.
+//! Debian's packages of third-party extensions and their sources, for the suite `extensions` and a benchmark. Installing them
+//! must not change the server's version.
 
 use std::fs;
 use std::process::Command;
@@ -40,16 +40,16 @@ const PACKAGES: [(&str, &str); 24] = [
     ("unit", "unit"),
 ];
 
-/// Installs the missing packages, each in the newest version that works with the installed server, and unpacks their sources.
-/// A package or a source that cannot be had is reported and left out.
+/// Installs the missing packages of the wanted extensions, each in the newest version that works with the installed server, and
+/// unpacks their sources. A package or a source that cannot be had is reported and left out.
 ///
 /// # Errors
 /// `apt-cache` fails, or the mirror cannot be reached.
-pub fn install_extension_packages() -> Result<()> {
+pub fn install_extension_packages(is_wanted: impl Fn(&str) -> bool) -> Result<()> {
     report::step("Installing extensions and their sources (apt-get)");
     let major = distribution_major();
     let (pins, repository) = (installed_postgres(), Repository::open(debian_release(major))?);
-    for (extension, name) in PACKAGES {
+    for (extension, name) in PACKAGES.into_iter().filter(|(extension, _)| is_wanted(extension)) {
         let package = format!("postgresql-{major}-{name}");
         let is_there = installed_version(&package).is_some()
             || listed_versions(Command::new("apt-cache"), &package)?

@@ -243,7 +243,7 @@ impl Suite {
         }
         match name {
             "archive" => setup::install_seaweedfs().map(drop),
-            "extensions" => setup::install_extension_packages(),
+            "extensions" => setup::install_extension_packages(|_| true),
             "packages" => package::prepare_test(),
             "versions" => PgMajor::ALL
                 .into_iter()
