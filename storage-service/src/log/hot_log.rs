@@ -5,7 +5,7 @@
 //!                                        └──▶ SCL ──▶ observer (the segment)
 //! ```
 //! While a sync is in progress, the next group forms in the queue. A connection's own thread may take the writer thread's
-//! turn for a small group, which saves two wake-ups.
+//! turn for a small group, which saves two wake-ups. While no group waits, the writer thread writes the zeros that are due.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -142,6 +142,8 @@ struct Queue {
     /// End of the records received, whether they are durable, being written or waiting.
     received_end: Lsn,
     is_writing: bool,
+    /// Set only at the end of a write, so that a drained log stays at rest.
+    are_zeros_due: bool,
     /// The threads in [`HotLog::write_on_this_thread`]. Each will write what is queued, or wake the writer thread.
     volunteers: usize,
     /// Set if a write failed. Cleared when there is room again, but never after another kind of failure.
@@ -150,6 +152,10 @@ struct Queue {
 }
 
 impl Queue {
+    fn has_work(&self) -> bool {
+        !self.frames.is_empty() || self.are_zeros_due
+    }
+
     /// Begins a write, and returns its frames.
     fn take_group(&mut self) -> Vec<Frame> {
         assert!(!self.is_writing, "two threads write the log");
@@ -166,6 +172,12 @@ impl Queue {
         self.bytes -= frames.iter().map(Frame::stored_bytes).sum::<usize>();
         frames
     }
+}
+
+/// The result of writing a group.
+struct Synced {
+    scl: Lsn,
+    are_zeros_due: bool,
 }
 
 /// The durable part of the log, which is all that readers see.
@@ -237,6 +249,7 @@ impl HotLog {
                 bytes: 0,
                 received_end: found.scl,
                 is_writing: false,
+                are_zeros_due: false,
                 volunteers: 0,
                 failed: None,
                 stop: false,
@@ -381,7 +394,7 @@ impl HotLog {
             let mut buffer = BytesMut::with_capacity(queue.bytes);
             let frames = queue.take_group();
             drop(queue);
-            self.write_group(frames, &mut buffer);
+            self.end_write(self.write_and_sync(frames, &mut buffer).map(Some));
         }
         appended
     }
@@ -389,7 +402,7 @@ impl HotLog {
     /// Waits until everything that was received is durable or thrown away. Returns the SCL.
     pub fn drain(&self) -> Lsn {
         let mut queue = self.queue.lock();
-        while queue.is_writing || !queue.frames.is_empty() {
+        while queue.is_writing || queue.has_work() {
             // A volunteer may be waiting for a lock of the caller.
             self.has_work.notify_one();
             self.is_idle.wait(&mut queue);
@@ -402,7 +415,7 @@ impl HotLog {
     pub fn cut(&self, to: Lsn) {
         let mut queue = self.queue.lock();
         assert!(
-            !queue.is_writing && queue.frames.is_empty(),
+            !queue.is_writing && !queue.has_work(),
             "cannot cut a log that is being written"
         );
         self.end_at(to, &mut queue, &mut self.contents.write());
@@ -576,17 +589,22 @@ impl HotLog {
         let _abort = AbortOnPanic;
         let mut buffer = BytesMut::with_capacity(KEPT_BUFFER_BYTES);
         while let Some(frames) = self.wait_for_work() {
-            self.write_group(frames, &mut buffer);
+            if frames.is_empty() {
+                self.end_write(self.preallocate().map(|()| None));
+            } else {
+                self.end_write(self.write_and_sync(frames, &mut buffer).map(Some));
+            }
             if buffer.capacity() > KEPT_BUFFER_BYTES {
                 buffer = BytesMut::with_capacity(KEPT_BUFFER_BYTES);
             }
         }
     }
 
-    /// Returns the frames of the next write, or `None` if everything is written and the log is stopped.
+    /// Returns the frames of the next write, which are none if only zeros are due. Returns `None` if everything is written
+    /// and the log is stopped.
     fn wait_for_work(&self) -> Option<Vec<Frame>> {
         let mut queue = self.queue.lock();
-        while queue.is_writing || queue.frames.is_empty() {
+        while queue.is_writing || !queue.has_work() {
             if queue.stop && !queue.is_writing {
                 return None;
             }
@@ -595,29 +613,30 @@ impl HotLog {
         Some(queue.take_group())
     }
 
-    /// Carries out the write that [`Queue::take_group`] has begun.
-    fn write_group(&self, frames: Vec<Frame>, buffer: &mut BytesMut) {
-        let written = self.write_and_sync(frames, buffer);
+    /// Ends the write that [`Queue::take_group`] has begun. `None` stands for one without frames.
+    fn end_write(&self, written: io::Result<Option<Synced>>) {
         if let Err(error) = &written {
             self.throw_away_queue(error);
         }
         if let Some(observer) = self.observer.get().and_then(Weak::upgrade) {
-            match written {
-                Ok(scl) => observer.synced(scl),
-                Err(error) => observer.failed(&error),
+            match &written {
+                Ok(Some(synced)) => observer.synced(synced.scl),
+                Ok(None) => {}
+                Err(error) => observer.failed(error),
             }
         }
         let mut queue = self.queue.lock();
         queue.is_writing = false;
-        if queue.frames.is_empty() {
+        queue.are_zeros_due = matches!(written, Ok(Some(synced)) if synced.are_zeros_due);
+        if !queue.has_work() {
             self.is_idle.notify_all();
         }
-        if queue.stop || !queue.frames.is_empty() {
+        if queue.stop || queue.has_work() {
             self.has_work.notify_one();
         }
     }
 
-    fn write_and_sync(&self, mut frames: Vec<Frame>, buffer: &mut BytesMut) -> io::Result<Lsn> {
+    fn write_and_sync(&self, mut frames: Vec<Frame>, buffer: &mut BytesMut) -> io::Result<Synced> {
         self.check_reserve(0)?;
         let mut preallocation = self.last_file.lock();
         let (number, tail) = self.tail_with_room()?;
@@ -628,9 +647,9 @@ impl HotLog {
             frame.synced_bytes = tail.bytes;
             frame.write_seeded(tail.seed, buffer);
         }
-        let allocated = self.allocate_ahead(&tail, buffer.len() as u64, &mut preallocation);
+        let end = tail.bytes + buffer.len() as u64;
         let started = Instant::now();
-        if buffer.len() < CACHED_WRITE_BYTES && tail.bytes + buffer.len() as u64 <= tail.allocated {
+        if buffer.len() < CACHED_WRITE_BYTES && end <= tail.allocated {
             tail.file.append_at(buffer, tail.bytes)?;
         } else {
             tail.file.write_at(buffer, tail.bytes)?;
@@ -659,25 +678,34 @@ impl HotLog {
             }
         }
         if let Some(file) = contents.files.get_mut(&number) {
-            file.bytes += buffer.len() as u64;
-            file.allocated = allocated.max(file.bytes);
+            file.bytes = end;
+            file.allocated = tail.allocated.max(end);
         }
         if let Some(last) = frames.last() {
             contents.scl = last.end;
         }
-        Ok(contents.scl)
+        preallocation.after_write(buffer.len() as u64);
+        let zeros = preallocation.due(end..tail.allocated.max(end), self.settings.file_bytes);
+        Ok(Synced {
+            scl: contents.scl,
+            are_zeros_due: zeros.is_some(),
+        })
     }
 
-    /// Writes zeros after the place of a write of `bytes`, if they are due. Returns how far the file is allocated then. A
-    /// failure is ignored, because there may be room for the frames even if there is none for the zeros.
-    fn allocate_ahead(&self, tail: &LogFile, bytes: u64, preallocation: &mut Preallocation) -> u64 {
-        let end = tail.bytes + bytes;
-        let until = (end + preallocation.after_write(bytes)).min(self.settings.file_bytes);
-        if end > tail.allocated && until > end && write_zeros(&*tail.file, end..until).is_ok() {
-            until
-        } else {
-            tail.allocated
+    /// Writes and syncs the zeros that are due after the last frame. A failure to write them is ignored, because there may be
+    /// room for frames even if there is none for zeros.
+    fn preallocate(&self) -> io::Result<()> {
+        let preallocation = self.last_file.lock();
+        let (number, tail, _) = self.tail()?;
+        if let Some(zeros) = preallocation.due(tail.bytes..tail.allocated, self.settings.file_bytes)
+            && write_zeros(&*tail.file, zeros.clone()).is_ok()
+        {
+            tail.file.sync()?;
+            if let Some(file) = self.contents.write().files.get_mut(&number) {
+                file.allocated = zeros.end;
+            }
         }
+        Ok(())
     }
 
     /// Returns the file to write to, which is a new one if the last one is full.

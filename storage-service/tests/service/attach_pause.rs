@@ -64,3 +64,19 @@ async fn the_loss_of_an_established_writer_pauses_the_building_of_pages() {
     drop(writer);
     assert_is_paused_until_pages_are_wanted(&six, end).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn short_memory_ends_the_pause() {
+    let six = Six::start_with(|config| {
+        pause_for_good(config);
+        config.derived.index_bytes = 8 << 10;
+    })
+    .await;
+    let mut writer = six.import().await;
+    writer.renew(&six.config()).await;
+    let first = writer.commit(0).await;
+    for block in 1..500 {
+        writer.commit(block).await;
+    }
+    block_in_place(|| wait_until("pages are built", || derived(&six).applied_lsn() >= first));
+}

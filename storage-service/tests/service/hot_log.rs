@@ -96,6 +96,36 @@ fn what_was_written_and_never_synced_is_durable_once_a_restart_has_counted_it() 
     }
 }
 
+#[test]
+fn a_commit_neither_waits_for_the_zeros_after_it_nor_fails_with_them() {
+    let made = records(1);
+    let history = history(&[(1, BASE)]);
+    for fault in [None, Some(SyncFault::Forgotten)] {
+        let disk = MachineDisk::default();
+        let place = in_memory(&disk, ONE_FILE);
+        drop(place.begin(&history));
+        let path = place.dir.join(&disk.list(&place.dir).unwrap()[0]);
+        let size = || disk.open(&path, false).unwrap().size().unwrap();
+        let (log, _) = place.open(&history);
+        let append = || log.hot.append(batch(epoch(1), BASE, &made));
+        log.hot.write_on_this_thread(append);
+        assert_eq!((log.hot.scl(), size()), (made[0].end, log.hot.bytes_on_disk()));
+
+        if let Some(fault) = fault {
+            disk.fail_next_sync(fault);
+        }
+        log.run();
+        assert_eq!(log.hot.drain(), made[0].end);
+        assert_eq!(log.troubles().len(), usize::from(fault.is_some()));
+        disk.lose_power();
+        assert_eq!(size() > log.hot.bytes_on_disk(), fault.is_none());
+        drop(log);
+        let (log, found) = place.open(&history);
+        assert_eq!((found.scl, found.damage), (made[0].end, None));
+        assert_eq!(log.read(BASE).unwrap(), made);
+    }
+}
+
 /// The node is killed after it has created the next file and before the directory was synced. The next process
 /// continues in that file. Its syncs cover the file's content, but not its name.
 #[test]

@@ -199,11 +199,8 @@ impl Activity {
         if self.quiet_for(engine) >= BUSY_WITHIN {
             return false;
         }
-        let (bytes, applied) = {
-            let state = engine.state.read();
-            (state.bytes(), state.applied)
-        };
-        let is_short = bytes > engine.settings.ample_index_bytes();
+        let applied = engine.state.read().applied;
+        let is_short = engine.is_memory_short.load(Ordering::Acquire);
         // Large records need little memory in the index, so memory alone does not limit the log on the disk.
         let is_overdue = engine.persistable().bytes_since(applied) >= engine.settings.overdue_wal_bytes();
         !is_short && !is_wanted(engine, applied) && !is_overdue
