@@ -7,7 +7,7 @@ use super::comparison::Comparison;
 use super::figure::Figures;
 use super::peers::{Conditions, Peer};
 use super::profile::Profile;
-use super::psql::{number, psql};
+use super::psql::{number, psql, seconds_of};
 use super::setup::Bench;
 use crate::setup::install_extension_packages;
 
@@ -52,12 +52,13 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             psql(&rig.server, &create)?;
         }
         let insert = format!("INSERT INTO {method} {}", rows(ROWS));
-        measure(bench, &comparison, figures, method, &insert)?;
+        measure_insert(bench, &comparison, figures, method, &insert)?;
+        measure_vacuum(&comparison, figures, method)?;
     }
     Ok(())
 }
 
-fn measure(
+fn measure_insert(
     bench: &Bench<'_>,
     comparison: &Comparison,
     figures: &mut Figures,
@@ -77,4 +78,16 @@ fn measure(
     let bytes = (logged()? - before) / f64::from(ROWS * bench.options.rounds);
     figures.report(&format!("{method}_wal_per_row"), bytes, "bytes")?;
     profile.report(figures, &format!("a row, indexed by {method}"))
+}
+
+/// Each round deletes as many rows as one has inserted, and times the VACUUM that removes them from the index.
+fn measure_vacuum(comparison: &Comparison, figures: &mut Figures, method: &str) -> Result<()> {
+    let delete = format!("DELETE FROM {method} WHERE ctid IN (SELECT ctid FROM {method} LIMIT {ROWS})");
+    let vacuum = format!("VACUUM (INDEX_CLEANUP ON) {method}");
+    comparison
+        .measure(figures, &format!("{method}_vacuum"), "rows/s", |_, rig| {
+            psql(&rig.server, &delete)?;
+            Ok(f64::from(ROWS) / seconds_of(&rig.server, &vacuum)?)
+        })
+        .map(drop)
 }

@@ -1,7 +1,7 @@
 //! Where processor time goes, by process and thread: for a transaction of TPC-B, and in an idle deployment.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
@@ -9,12 +9,13 @@ use super::comparison::Comparison;
 use super::figure::Figures;
 use super::peers::{Conditions, Peer};
 use super::profile::Profile;
-use super::psql::{Session, pgbench};
+use super::psql::{Session, number, pgbench};
 use super::setup::Bench;
 
 const CLIENTS: u32 = 8;
-/// How long a new deployment takes to finish its background work.
-const SETTLING: Duration = Duration::from_secs(60);
+/// A new deployment has settled when it has written no WAL for this long. Autovacuum may need two of its naps to get to a
+/// database, and whatever it writes keeps the nodes awake for half a minute.
+const SETTLED_AFTER: Duration = Duration::from_secs(125);
 const IDLE_ROUND: Duration = Duration::from_secs(10);
 
 pub fn of_a_transaction(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
@@ -55,7 +56,7 @@ pub fn of_a_transaction(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> 
 
 pub fn when_idle(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let comparison = Comparison::start(bench, &[], Conditions::default())?;
-    sleep(SETTLING);
+    wait_until_settled(&comparison)?;
     let mut profile = Profile::default();
     comparison.measure(figures, "idle_second_cpu", "us", |peer, rig| {
         let round = profile.record(peer, rig, || {
@@ -65,4 +66,19 @@ pub fn when_idle(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         Ok(round.microseconds())
     })?;
     profile.report(figures, "an idle second")
+}
+
+fn wait_until_settled(comparison: &Comparison) -> Result<()> {
+    let (mut last, mut since) = (Vec::new(), Instant::now());
+    while since.elapsed() < SETTLED_AFTER {
+        sleep(Duration::from_secs(5));
+        let rigs = comparison.rigs.iter();
+        let ends = rigs
+            .map(|(_, rig)| number(&rig.server, "SELECT pg_current_wal_insert_lsn() - '0/0'"))
+            .collect::<Result<Vec<_>>>()?;
+        if ends != last {
+            (last, since) = (ends, Instant::now());
+        }
+    }
+    Ok(())
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use deployment::{Server, capture};
@@ -17,6 +17,13 @@ const ROWS: u32 = 1_000_000;
 /// Runs statements and returns what they print, without headers.
 pub fn psql(server: &Server, statements: &str) -> Result<String> {
     psql_in(server, "postgres", statements)
+}
+
+/// Returns how long the statements take, including the connection.
+pub fn seconds_of(server: &Server, statements: &str) -> Result<f64> {
+    let started = Instant::now();
+    psql(server, statements)?;
+    Ok(started.elapsed().as_secs_f64())
 }
 
 /// Like [`psql`], in the given database.

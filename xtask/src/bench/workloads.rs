@@ -1,7 +1,6 @@
 //! Loads other than TPC-B, on the disk: pgbench's other scripts, sysbench, index builds, DDL and COPY.
 
 use std::process::Command;
-use std::time::Instant;
 
 use anyhow::{Context, Result};
 use deployment::{Server, capture};
@@ -11,7 +10,7 @@ use super::figure::Figures;
 use super::kernel::require_free;
 use super::peers::{Conditions, Peer};
 use super::profile::Profile;
-use super::psql::{psql, script};
+use super::psql::{psql, script, seconds_of};
 use super::setup::Bench;
 use super::start::{last_line, seconds_to_answer};
 use crate::report;
@@ -122,12 +121,6 @@ fn prepare_load(bench: &Bench<'_>, server: &Server) -> Result<(String, u32)> {
     let times = bench.options.copy_mb.div_ceil(INPUT_MB);
     let copies = format!("COPY loaded FROM '{input}';").repeat(times as usize);
     Ok((format!("BEGIN; {copies} COMMIT"), times * INPUT_MB))
-}
-
-fn seconds_of(server: &Server, statements: &str) -> Result<f64> {
-    let started = Instant::now();
-    psql(server, statements)?;
-    Ok(started.elapsed().as_secs_f64())
 }
 
 fn sysbench(bench: &Bench<'_>, server: &Server, test: &str, step: &str) -> Result<String> {
