@@ -1,7 +1,7 @@
 //! Where processor time goes, by process and thread: for a transaction of TPC-B, and in an idle deployment.
 
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 
@@ -9,13 +9,12 @@ use super::comparison::Comparison;
 use super::figure::Figures;
 use super::peers::{Conditions, Peer};
 use super::profile::Profile;
-use super::psql::{Session, number, pgbench};
+use super::psql::{Session, pgbench, psql_in};
 use super::setup::Bench;
 
 const CLIENTS: u32 = 8;
-/// A new deployment has settled when it has written no WAL for this long. Autovacuum may need two of its naps to get to a
-/// database, and whatever it writes keeps the nodes awake for half a minute.
-const SETTLED_AFTER: Duration = Duration::from_secs(125);
+/// The background writer logs the running transactions within 15 s of the last WAL, and nodes stay awake for 30 s after that.
+const SETTLING: Duration = Duration::from_secs(60);
 const IDLE_ROUND: Duration = Duration::from_secs(10);
 
 pub fn of_a_transaction(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
@@ -56,7 +55,7 @@ pub fn of_a_transaction(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> 
 
 pub fn when_idle(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let comparison = Comparison::start(bench, &[], Conditions::default())?;
-    wait_until_settled(&comparison)?;
+    settle(&comparison)?;
     let mut profile = Profile::default();
     comparison.measure(figures, "idle_second_cpu", "us", |peer, rig| {
         let round = profile.record(peer, rig, || {
@@ -68,17 +67,15 @@ pub fn when_idle(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     profile.report(figures, "an idle second")
 }
 
-fn wait_until_settled(comparison: &Comparison) -> Result<()> {
-    let (mut last, mut since) = (Vec::new(), Instant::now());
-    while since.elapsed() < SETTLED_AFTER {
-        sleep(Duration::from_secs(5));
-        let rigs = comparison.rigs.iter();
-        let ends = rigs
-            .map(|(_, rig)| number(&rig.server, "SELECT pg_current_wal_insert_lsn() - '0/0'"))
-            .collect::<Result<Vec<_>>>()?;
-        if ends != last {
-            (last, since) = (ends, Instant::now());
+/// Does now what autovacuum would do during a new cluster's first minutes. Whatever that writes keeps the nodes awake.
+fn settle(comparison: &Comparison) -> Result<()> {
+    for (_, rig) in &comparison.rigs {
+        for database in ["template1", "postgres"] {
+            for statement in ["ANALYZE", "VACUUM", "CHECKPOINT"] {
+                psql_in(&rig.server, database, statement)?;
+            }
         }
     }
+    sleep(SETTLING);
     Ok(())
 }
