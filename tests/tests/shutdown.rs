@@ -1,5 +1,7 @@
 //! Every way in which a server can end, and the start after it.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -77,6 +79,70 @@ fn killing_the_link_worker_ends_in_an_attach_with_the_data_intact() {
     load.wait_for_progress(200, Duration::from_secs(60));
     ledger.finish(load);
     ledger.check(&mut cluster.connect());
+    check_everything(&cluster.server);
+}
+
+#[test]
+fn wal_that_is_damaged_before_it_is_shipped_is_not_acknowledged_and_the_log_says_why() {
+    const MARK: &str = "a message whose record is damaged";
+    type Damage = fn(&File, u64) -> std::io::Result<()>;
+    let damages: [(Damage, &str); 2] = [
+        (|file, at| file.write_all_at(b"A", at), "This is not valid WAL."),
+        (|file, at| file.set_len(at), "cannot be read"),
+    ];
+    let plan = Plan {
+        // The worker that renews the lease is stopped for a moment. Nothing else should write WAL meanwhile.
+        settings: Settings::default()
+            .with("pg_quorum.lease", "5min")
+            .with("autovacuum", "off"),
+        ..Plan::default()
+    };
+    let cluster = Cluster::start_with("damaged-wal", plan);
+    sql::execute(
+        &mut cluster.connect(),
+        "CREATE TABLE t AS SELECT 'acknowledged' AS a",
+    );
+    for (damage, reason) in damages {
+        let (mut observer, mut committer) = (cluster.connect(), cluster.connect());
+        let segment = sql::value(
+            &mut observer,
+            "SELECT pg_walfile_name(pg_current_wal_insert_lsn())",
+        );
+        let path = cluster.server.pgdata.join("pg_wal").join(segment);
+        // A session that needs a page would wait for the stopped worker. So both run their queries once before.
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+        let message = |text| format!("SELECT pg_logical_emit_message(true, '', repeat('{text}', 1000))");
+        sql::execute(&mut observer, waiting);
+        sql::execute(
+            &mut committer,
+            &format!("BEGIN; INSERT INTO t VALUES ('given up'); {}", message("")),
+        );
+        let (worker, log) = (cluster.link_worker(), cluster.server_log());
+        kill(worker, Signal::STOP);
+        // The message fills its first page of WAL, so PostgreSQL does not write that page again.
+        let end = format!("{}; COMMIT", message(MARK));
+        let commit = std::thread::spawn(move || committer.batch_execute(&end));
+        wait_for("the commit waits", Duration::from_secs(60), || {
+            sql::value(&mut observer, waiting) == "1"
+        });
+        let wal = std::fs::read(&path).expect("read the WAL");
+        let at = wal.windows(MARK.len()).position(|bytes| bytes == MARK.as_bytes());
+        let file = File::options().write(true).open(&path).expect("open the WAL");
+        damage(&file, at.expect("the message is in the WAL") as u64).expect("damage the WAL");
+        kill(worker, Signal::CONT);
+
+        commit
+            .join()
+            .expect("the session")
+            .expect_err("an acknowledgement");
+        wait_for("the server is back", Duration::from_secs(60), || {
+            cluster.server_log()[log.len()..].contains("ready to accept connections")
+        });
+        let said = &cluster.server_log()[log.len()..];
+        assert!(said.contains(reason), "{said}");
+        let rows = sql::value(&mut cluster.connect(), "SELECT string_agg(a, ',') FROM t");
+        assert_eq!(rows, "acknowledged");
+    }
     check_everything(&cluster.server);
 }
 

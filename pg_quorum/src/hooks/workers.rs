@@ -4,13 +4,13 @@ use pgrx::bgworkers::{BackgroundWorker, SignalWakeFlags};
 use pgrx::pg_guard;
 use pgrx::pg_sys;
 
-use crate::pg::postmaster_death;
-use crate::pg::server;
+use crate::pg::{postmaster_death, report, server};
 use crate::{shared, workers};
 
 /// The link worker's entry point, called by the postmaster's child.
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn pg_quorum_link_main(_argument: pg_sys::Datum) {
+    report::log_panics();
     // A panic must not become an ERROR: the worker would end with status 1, without a crash restart.
     let outcome = std::panic::catch_unwind(crate::link::run);
     if outcome.is_err() {

@@ -159,24 +159,35 @@ fn run_wal_path(
     match outcome {
         Ok(end) => end,
         Err(error) => match error.downcast_ref() {
-            Some(LocalWalError::Refused(refusal)) => refuse_to_ship(refusal),
+            Some(LocalWalError::Refused(refusal)) => refuse_to_ship(
+                refusal,
+                "Storage nodes cannot index this record.",
+                "The record may come from an extension that writes WAL records of its own.",
+            ),
+            Some(LocalWalError::Wal(refusal)) => refuse_to_ship(
+                refusal,
+                "This is not valid WAL.",
+                "Check this machine's memory and disk. With wal_consistency_checking, a VACUUM of a hash index can also cause this.",
+            ),
             _ => panic!("the link worker cannot continue: {error:#}"),
         },
     }
 }
 
-/// Ends the server's processes, because the server has written a record at which the index of all six nodes would stop
-/// forever. The record's changes are in this server's pages, and the rest of the log comes after it. So the server
+/// Ends the server's processes, because the server has written a record that is invalid, or at which the index of all six nodes
+/// would stop forever. The record's changes are in this server's pages, and the rest of the log comes after it. So the server
 /// starts again at the end of the volume, which is before the record. Nothing after that was acknowledged.
-fn refuse_to_ship(refusal: &WalError) -> ! {
+fn refuse_to_ship(refusal: &WalError, detail: &str, hint: &str) -> ! {
     report::raise(
         PgLogLevel::PANIC,
         PgSqlErrorCode::ERRCODE_INTERNAL_ERROR,
         format!("pg_quorum cannot store what this server has written: {refusal}"),
         |report| {
             report
-                .set_detail("Storage nodes cannot index this record. The record and everything after it are given up; none of it was acknowledged.")
-                .set_hint("The record may come from an extension that writes WAL records of its own.")
+                .set_detail(format!(
+                    "{detail} The record and everything after it are given up; none of it was acknowledged."
+                ))
+                .set_hint(hint)
         },
     )
 }

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use pgrx::pg_sys;
 
+use super::report;
+
 /// How often the postmaster checks whether it was asked to stop.
 const STOP_POLL: Duration = Duration::from_millis(100);
 const STOP_SIGNALS: [i32; 3] = [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT];
@@ -46,6 +48,7 @@ pub fn run_in_child(
     if pid == 0 {
         drop(read_end);
         become_helper(&[Some(write_end.as_raw_fd()), keep], parent);
+        report::log_panics();
         let code = std::panic::catch_unwind(AssertUnwindSafe(|| work(write_end))).unwrap_or(101);
         // SAFETY: ends the process without running the postmaster's exit callbacks.
         unsafe { libc::_exit(code) }

@@ -11,6 +11,13 @@ pub fn without_backtraces() {
     unsafe { std::env::set_var("RUST_LIB_BACKTRACE", "0") }
 }
 
+/// Makes this process write each panic to the server's log. For processes in which a panic does not become an ERROR, because pgrx's
+/// hook keeps quiet about those on the main thread.
+pub fn log_panics() {
+    // This puts the standard library's hook back.
+    drop(std::panic::take_hook());
+}
+
 /// Raises an ERROR. `complete` adds detail and hint.
 pub fn error(
     code: PgSqlErrorCode,
