@@ -14,7 +14,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use deployment::{Server, Settings, ShutdownMode};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::replica::{assert_is_conflict, connect, content};
 use pg_quorum_tests::{is_full, sql, wait_for};
@@ -81,6 +81,8 @@ struct Run<'a> {
     load: &'a Load,
     histories: [TableHistory; 2],
     is_over: AtomicBool,
+    /// Held during each change of the table `steady`.
+    steady_change: Mutex<()>,
     /// How often each kind of event has happened.
     events: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -91,6 +93,7 @@ fn run(load: &Load) {
         load,
         histories: ["steady", "waves"].map(TableHistory::new),
         is_over: AtomicBool::new(false),
+        steady_change: Mutex::default(),
         events: Mutex::default(),
     };
     let steady = TableWriter::create(cluster.connect(), &run.histories[0], STEADY_ROWS);
@@ -225,7 +228,9 @@ impl Run<'_> {
 
     fn change_steadily(&self, mut writer: TableWriter<'_>) {
         while !self.is_over() {
+            let change = self.steady_change.lock();
             writer.change_some(STEADY_ROWS);
+            drop(change);
             self.pace(&mut writer);
         }
     }
@@ -263,9 +268,26 @@ impl Run<'_> {
             "VACUUM pg_class, pg_attribute, pg_index",
         ];
         for step in steps.iter().cycle().take_while(|_| !self.is_over()) {
+            let alone = self.protect_hash_images(client);
             sql::execute(client, step);
+            drop(alone);
             sleep(Duration::from_secs(1));
         }
+    }
+
+    /// For the check, a vacuum takes an image of a hash bucket's first page without a lock (`hashbucketcleanup`, hash.c 15.20). If
+    /// another session changes the page meanwhile, the record's checksum is wrong: see
+    /// `findings/consistency-checking-of-hash-indexes-writes-bad-wal.sh`. So `client` goes on either without these images, or
+    /// alone, for as long as the guard lives.
+    fn protect_hash_images(&self, client: &mut Client) -> Option<MutexGuard<'_, ()>> {
+        const ALL_BUT_HASH: &str = "heap,heap2,btree,gin,gist,sequence,spgist,brin,generic";
+        if self.load.consistency_checking.is_empty() {
+            return None;
+        }
+        let is_alone = rand::random_bool(0.5);
+        let checked = if is_alone { "DEFAULT" } else { ALL_BUT_HASH };
+        sql::execute(client, &format!("SET wal_consistency_checking = {checked}"));
+        is_alone.then(|| self.steady_change.lock())
     }
 
     /// Reads in rounds, with one session for each table. With `restart`, each round ends with a new attach.
