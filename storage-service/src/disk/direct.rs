@@ -17,7 +17,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use rustix::fs::{AtFlags, StatxFlags};
 
 /// The largest sector for which direct writes save anything, and an alignment in memory that suits all smaller ones.
-const PAGE_BYTES: usize = 4096;
+const MOST_SECTOR_BYTES: usize = 4096;
 
 /// The state of the appends to one file.
 #[derive(Default)]
@@ -60,7 +60,10 @@ impl DirectFile {
     fn open(cached: &File) -> Option<DirectFile> {
         let facts = rustix::fs::statx(cached, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
         let alignments = [facts.stx_dio_offset_align, facts.stx_dio_mem_align].map(|bytes| bytes as usize);
-        if !alignments.iter().all(|bytes| (1..=PAGE_BYTES).contains(bytes)) {
+        if !alignments
+            .iter()
+            .all(|bytes| (1..=MOST_SECTOR_BYTES).contains(bytes))
+        {
             return None;
         }
         // This is the same file, even if it has been renamed.
@@ -80,8 +83,8 @@ impl DirectFile {
         let earlier_bytes = (offset % self.sector_bytes as u64) as usize;
         let (begin, filled) = (offset - earlier_bytes as u64, earlier_bytes + bytes.len());
         let length = filled.next_multiple_of(self.sector_bytes);
-        let mut memory = vec![0; length + PAGE_BYTES];
-        let aligned = memory.as_ptr().align_offset(PAGE_BYTES);
+        let mut memory = vec![0; length + MOST_SECTOR_BYTES];
+        let aligned = memory.as_ptr().align_offset(MOST_SECTOR_BYTES);
         let sectors = &mut memory[aligned..aligned + length];
         match self.last.take() {
             Some((end, earlier)) if end == offset => sectors[..earlier_bytes].copy_from_slice(&earlier),

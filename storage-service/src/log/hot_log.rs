@@ -198,7 +198,7 @@ pub struct HotLog {
     pub(super) segment: SegmentId,
     pub(super) settings: LogSettings,
     queue: Mutex<Queue>,
-    has_work: Condvar,
+    work_arrived: Condvar,
     is_idle: Condvar,
     pub(super) contents: RwLock<DurableLog>,
     pub(super) hints: Mutex<Hints>,
@@ -254,7 +254,7 @@ impl HotLog {
                 failed: None,
                 stop: false,
             }),
-            has_work: Condvar::new(),
+            work_arrived: Condvar::new(),
             is_idle: Condvar::new(),
             contents: RwLock::new(DurableLog {
                 files,
@@ -294,7 +294,7 @@ impl HotLog {
     /// Writes and syncs everything that is waiting, then ends the writer thread.
     pub fn stop(&self) {
         self.queue.lock().stop = true;
-        self.has_work.notify_all();
+        self.work_arrived.notify_all();
         let thread = self.thread.lock().take();
         if let Some(thread) = thread
             && thread.join().is_err()
@@ -372,7 +372,7 @@ impl HotLog {
         queue.bytes += frame.stored_bytes();
         queue.frames.push(frame);
         if !queue.is_writing && queue.volunteers == 0 {
-            self.has_work.notify_one();
+            self.work_arrived.notify_one();
         }
         Appended::Queued { records }
     }
@@ -389,7 +389,7 @@ impl HotLog {
             return appended;
         }
         if queue.bytes >= HANDED_OVER_BYTES {
-            self.has_work.notify_one();
+            self.work_arrived.notify_one();
         } else {
             let mut buffer = BytesMut::with_capacity(queue.bytes);
             let frames = queue.take_group();
@@ -404,7 +404,7 @@ impl HotLog {
         let mut queue = self.queue.lock();
         while queue.is_writing || queue.has_work() {
             // A volunteer may be waiting for a lock of the caller.
-            self.has_work.notify_one();
+            self.work_arrived.notify_one();
             self.is_idle.wait(&mut queue);
         }
         drop(queue);
@@ -608,7 +608,7 @@ impl HotLog {
             if queue.stop && !queue.is_writing {
                 return None;
             }
-            self.has_work.wait(&mut queue);
+            self.work_arrived.wait(&mut queue);
         }
         Some(queue.take_group())
     }
@@ -632,7 +632,7 @@ impl HotLog {
             self.is_idle.notify_all();
         }
         if queue.stop || queue.has_work() {
-            self.has_work.notify_one();
+            self.work_arrived.notify_one();
         }
     }
 
