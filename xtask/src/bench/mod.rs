@@ -61,7 +61,7 @@ pub struct BenchOptions {
     /// Run these benchmarks [default: the comparison with peers, from commit to steady]. See docs/performance.md.
     #[arg(value_parser = BENCHMARKS.map(|(name, _)| name))]
     names: Vec<String>,
-    /// Make the runs shorter, and by default run only commit, commit-tmpfs and where.
+    /// Make the runs shorter and the tables smaller, and by default run only commit, commit-tmpfs and where.
     #[arg(long)]
     quick: bool,
     /// Also compare with the earlier build whose quorumd, quorumctl and libpg_quorum.so are in this directory.
@@ -86,7 +86,7 @@ pub struct BenchOptions {
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     /// Use this pgbench scale.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = 20, default_value_if("quick", "true", "10"))]
     scale: u32,
     /// Send this much WAL to the node in the benchmark ingest, in MB.
     #[arg(long, default_value_t = 10_000)]
