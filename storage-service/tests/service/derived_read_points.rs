@@ -1,7 +1,6 @@
 //! Readers at old positions: they keep seeing the same content, and hold nothing back.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -168,9 +167,8 @@ proptest! {
 
     #[test]
     fn a_read_point_sees_the_same_for_as_long_as_it_is_held(steps in steps()) {
-        let stores = MemoryStores::default();
         let mut settings = quiet_settings();
-        settings.store = StoreSettings::Memory(stores.clone());
+        settings.store = StoreSettings::Memory(MemoryStores::default());
         let mut node = Node::with_base(settings, empty_base());
         let mut held: Vec<(ReadPoint, Seen)> = Vec::new();
         for step in steps {
@@ -214,8 +212,7 @@ proptest! {
         node.coalesce();
         let end = node.end();
         let before = look(&node, end);
-        let current = fs::read_to_string(node.directory.path().join("CURRENT")).unwrap();
-        let store = stores.open(&node.directory.path().join(current.trim_end())).unwrap();
+        let store = node.memory_store();
         wait_until("each page has one version", || {
             let mut versions: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
             for version in store.view().versions(Space::Pages, &[], &[u8::MAX; 64]) {

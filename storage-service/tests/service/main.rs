@@ -16,6 +16,7 @@ mod derived_refused;
 mod derived_relations;
 mod derived_support;
 mod derived_unchanged;
+mod derived_writeback;
 mod failovers;
 mod hot_log;
 mod idle_nodes;

@@ -53,6 +53,8 @@ struct StoredVersions {
     /// Keys with values that only views see.
     replaced: Vec<(Space, Vec<u8>)>,
     bytes: u64,
+    is_incremental: bool,
+    incremental_commits: u64,
 }
 
 /// The values of a key, oldest first. All but the last one are kept only for views.
@@ -128,6 +130,14 @@ impl StoredVersions {
     }
 }
 
+impl MemoryStore {
+    /// Returns how many commits were made with [incremental writeback](PageStore::set_incremental_writeback), which has no
+    /// other effect here.
+    pub fn incremental_commits(&self) -> u64 {
+        self.0.read().incremental_commits
+    }
+}
+
 impl PageStore for MemoryStore {
     fn view(&self) -> Box<dyn StoreView> {
         let mut contents = self.0.write();
@@ -142,6 +152,7 @@ impl PageStore for MemoryStore {
     fn commit(&self, batch: StoreBatch) -> Result<(), StoreError> {
         let mut contents = self.0.write();
         contents.commits += 1;
+        contents.incremental_commits += u64::from(contents.is_incremental);
         for (space, key, value) in batch.changes {
             contents.change(space, key, value);
         }
@@ -178,7 +189,9 @@ impl PageStore for MemoryStore {
         Ok(false)
     }
 
-    fn set_incremental_writeback(&self, _is_incremental: bool) {}
+    fn set_incremental_writeback(&self, is_incremental: bool) {
+        self.0.write().is_incremental = is_incremental;
+    }
 
     fn estimated_versions(&self, space: Space) -> u64 {
         self.0.read().space(space).len() as u64

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use storage_service::derived::store::{MemoryStore, StoreSettings};
 use storage_service::derived::{Derived, DerivedSettings, ReadPage, RecordLog};
 use storage_service::log::{LogPosition, LogRecords, LogView};
 use testkit::records::control_file_with;
@@ -209,6 +210,16 @@ impl Node {
 
     pub fn size(&self, fork: RelFork, at: Lsn) -> Option<u32> {
         self.derived.relation_size(fork, at).unwrap()
+    }
+
+    /// Returns the page store, which the settings must keep in memory.
+    pub fn memory_store(&self) -> MemoryStore {
+        let StoreSettings::Memory(stores) = &self.settings.store else {
+            panic!("the store is not in memory");
+        };
+        let directory = self.directory.path();
+        let current = std::fs::read_to_string(directory.join("CURRENT")).unwrap();
+        stores.open(&directory.join(current.trim_end())).unwrap()
     }
 
     /// Returns the whole compute image at `at`.
