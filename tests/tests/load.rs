@@ -110,6 +110,29 @@ fn a_load_leaves_little_for_other_commits_to_wait_for() {
 }
 
 #[test]
+fn batches_wait_for_the_commits_of_other_sessions() {
+    let cluster = Cluster::start("load-gathered");
+    let mut observer = cluster.connect();
+    sql::execute(
+        &mut observer,
+        "CREATE EXTENSION pg_quorum; CREATE TABLE events (id int)",
+    );
+    std::thread::scope(|scope| {
+        for mut client in std::iter::repeat_with(|| cluster.connect()).take(8) {
+            scope.spawn(move || {
+                for _ in 0..200 {
+                    sql::execute(&mut client, "INSERT INTO events VALUES (1)");
+                }
+            });
+        }
+    });
+    assert_ne!(
+        sql::value(&mut observer, "SELECT batches_delayed FROM quorum.stat"),
+        "0"
+    );
+}
+
+#[test]
 fn nodes_give_back_the_memory_that_a_load_has_taken() {
     let cluster = Cluster::start("load-memory");
     let resident = || {

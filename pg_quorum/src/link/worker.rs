@@ -297,7 +297,10 @@ impl Worker {
             arrivals.count(),
             Instant::now(),
             || self.in_flight.is_empty() && self.run_queue.is_full(),
-            |expected| arrivals.wait_for(expected.count, expected.until),
+            |expected| {
+                shared::add(&self.state.counters.batches_delayed, 1);
+                arrivals.wait_for(expected.count, expected.until)
+            },
         );
     }
 

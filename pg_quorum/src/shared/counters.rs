@@ -80,6 +80,8 @@ pub struct Counters {
     pub records_shipped: AtomicU64,
     /// Append batches made; each goes to all segments.
     pub batches_shipped: AtomicU64,
+    /// How often a small batch has waited for more commits.
+    pub batches_delayed: AtomicU64,
     /// Append messages sent, over all segments.
     pub messages_sent: AtomicU64,
     /// Bytes of append messages sent, over all segments, retransmissions included.
