@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::connection::buffered;
 use crate::files::HTTP2;
 use crate::{Connection, Tls};
 
@@ -51,7 +52,7 @@ async fn open(address: &Uri, tls: Option<&Tls>, protocols: Vec<Vec<u8>>) -> io::
         ServerName::try_from(host.to_owned()).map_err(|_| invalid("does not contain a valid server name"))?;
     let stream = TlsConnector::from(tls.client())
         .with_alpn(protocols)
-        .connect(name, stream)
+        .connect(name, buffered(stream))
         .await?;
     Ok(Connection::Tls(Box::new(stream.into())))
 }

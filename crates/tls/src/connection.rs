@@ -7,11 +7,19 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// The most that one system call reads of a TLS connection.
+const READ_BYTES: usize = 32 << 10;
+
+/// Returns a socket to run TLS over. By itself, rustls reads 4 kB at a time (0.23.46, `DeframerVecBuffer`).
+pub(crate) fn buffered(socket: TcpStream) -> BufReader<TcpStream> {
+    BufReader::with_capacity(READ_BYTES, socket)
+}
 
 /// The other end of a request's connection, stored in the request's extensions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +43,7 @@ pub enum Peer {
 /// A connection whose handshake is done.
 pub enum Connection {
     Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<BufReader<TcpStream>>>),
 }
 
 impl Connection {
@@ -46,7 +54,7 @@ impl Connection {
     pub fn move_to_current_runtime(&mut self) -> io::Result<()> {
         let socket = match self {
             Connection::Plain(socket) => socket,
-            Connection::Tls(stream) => stream.get_mut().0,
+            Connection::Tls(stream) => stream.get_mut().0.get_mut(),
         };
         *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
         Ok(())
@@ -75,7 +83,7 @@ impl Connected for Connection {
                 let (stream, session) = stream.get_ref();
                 let chain = session.peer_certificates().unwrap_or_default();
                 let is_node = chain.first().is_some_and(is_for_servers);
-                (if is_node { Peer::Node } else { Peer::Compute }, stream)
+                (if is_node { Peer::Node } else { Peer::Compute }, stream.get_ref())
             }
         };
         Caller {

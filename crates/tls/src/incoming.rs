@@ -8,6 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 
+use crate::connection::buffered;
 use crate::{Connection, Tls};
 
 /// Maximum number of concurrent handshakes. Further connections wait in the listener's queue.
@@ -72,7 +73,10 @@ async fn accept(listener: TcpListener, tls: Option<Tls>, ready: mpsc::Sender<Acc
 async fn handshake(stream: TcpStream, tls: Option<Tls>) -> io::Result<Option<Accepted>> {
     let mut connection = match tls {
         Some(tls) => Connection::Tls(Box::new(
-            TlsAcceptor::from(tls.server()).accept(stream).await?.into(),
+            TlsAcceptor::from(tls.server())
+                .accept(buffered(stream))
+                .await?
+                .into(),
         )),
         None => Connection::Plain(stream),
     };
