@@ -533,7 +533,7 @@ impl HotLog {
     }
 
     /// Checks that the reserve at the end of the disk remains free. Records must not use it, because they can be
-    /// removed only after pages have been written.
+    /// removed only after pages have been written. This takes a system call, so only writes that need new blocks check it.
     fn check_reserve(&self, more_bytes: u64) -> io::Result<()> {
         match self.disk.room(&self.dir) {
             Some(room) if room.free_bytes < room.reserve_bytes() + more_bytes => {
@@ -637,7 +637,6 @@ impl HotLog {
     }
 
     fn write_and_sync(&self, mut frames: Vec<Frame>, buffer: &mut BytesMut) -> io::Result<Synced> {
-        self.check_reserve(0)?;
         let mut preallocation = self.last_file.lock();
         let (number, tail) = self.tail_with_room()?;
         buffer.clear();
@@ -648,8 +647,12 @@ impl HotLog {
             frame.write_seeded(tail.seed, buffer);
         }
         let end = tail.bytes + buffer.len() as u64;
+        let is_allocated = end <= tail.allocated;
+        if !is_allocated {
+            self.check_reserve(0)?;
+        }
         let started = Instant::now();
-        if buffer.len() < CACHED_WRITE_BYTES && end <= tail.allocated {
+        if buffer.len() < CACHED_WRITE_BYTES && is_allocated {
             tail.file.append_at(buffer, tail.bytes)?;
         } else {
             tail.file.write_at(buffer, tail.bytes)?;
@@ -698,6 +701,7 @@ impl HotLog {
         let preallocation = self.last_file.lock();
         let (number, tail, _) = self.tail()?;
         if let Some(zeros) = preallocation.due(tail.bytes..tail.allocated, self.settings.file_bytes)
+            && self.check_reserve(0).is_ok()
             && write_zeros(&*tail.file, zeros.clone()).is_ok()
         {
             tail.file.sync()?;
@@ -714,6 +718,7 @@ impl HotLog {
         if file.bytes < self.settings.file_bytes && file.seed != ChecksumSeed::PLAIN {
             return Ok((number, file));
         }
+        self.check_reserve(0)?;
         file.file.end_appends();
         let number = number + 1;
         let file = self.next_file(number, scl)?;

@@ -1,7 +1,7 @@
 //! A segment whose fellow members are away, or whose disk is full.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -108,6 +108,10 @@ impl Site {
         site.tasks.spawn(Arc::clone(&site.segment).keep_up());
         site.tasks.spawn(Arc::clone(&site.segment).catch_up());
         site
+    }
+
+    fn first_log_file(&self) -> PathBuf {
+        self.scratch.path().join("log/0000000000000001.log")
     }
 
     fn base(&self) -> Base {
@@ -370,7 +374,7 @@ fn damage_in_log_that_is_only_retained_costs_no_vote() {
     let site = Site::start(Arc::new(RealDisk), LogSettings::default());
     let end = site.append(1, BASE, &records(1000));
     site.segment.stop();
-    let log = site.scratch.path().join("log/0000000000000001.log");
+    let log = site.first_log_file();
     let mut content = std::fs::read(&log).unwrap();
     content[30_000] ^= 1;
     std::fs::write(&log, content).unwrap();
@@ -538,10 +542,11 @@ fn records_leave_the_end_of_the_disk_to_pages_and_are_taken_again_when_there_is_
         }),
         LogSettings::default(),
     );
-    let made = records(200);
-    let end = site.append(1, BASE, &made[..100]);
+    // The second part does not fit into the zeros that follow the first.
+    let made = records(110);
+    let end = site.append(1, BASE, &made[..10]);
     is_full.store(true, Ordering::Relaxed);
-    assert_eq!(site.append(1, end, &made[100..]), made[199].end);
+    assert_eq!(site.append(1, end, &made[10..]), made[109].end);
     assert_eq!(
         site.segment.log().scl(),
         end,
@@ -554,6 +559,27 @@ fn records_leave_the_end_of_the_disk_to_pages_and_are_taken_again_when_there_is_
     assert!(trouble().unwrap().contains("full"));
     is_full.store(false, Ordering::Relaxed);
     wait_for("it takes records again", || trouble().is_none());
-    assert_eq!(site.append(1, end, &made[100..]), made[199].end);
-    assert_eq!(site.segment.log().scl(), made[199].end);
+    assert_eq!(site.append(1, end, &made[10..]), made[109].end);
+    assert_eq!(site.segment.log().scl(), made[109].end);
+}
+
+#[test]
+fn on_a_full_disk_records_use_up_the_zeros_and_the_log_grows_no_further() {
+    let is_full = Arc::new(AtomicBool::new(false));
+    let site = Site::start(
+        Arc::new(FullDisk {
+            is_full: Arc::clone(&is_full),
+            takes_records: false,
+        }),
+        LogSettings::default(),
+    );
+    let made = records(1000);
+    let first = site.append(1, BASE, &made[..1]);
+    is_full.store(true, Ordering::Relaxed);
+    let length = || std::fs::metadata(site.first_log_file()).unwrap().len();
+    let (log, before) = (site.segment.log(), length());
+    let is_refused = |record| site.append(1, log.scl(), record) > log.scl();
+    assert!(made[1..].chunks(1).any(is_refused));
+    assert!(log.scl() > first);
+    assert_eq!(length(), before);
 }
