@@ -396,6 +396,16 @@ struct FullDisk {
 }
 
 impl FullDisk {
+    /// Starts a segment on such a disk. Returns it with the switch that fills the disk.
+    fn site(takes_records: bool) -> (Site, Arc<AtomicBool>) {
+        let is_full = Arc::new(AtomicBool::new(false));
+        let disk = FullDisk {
+            is_full: Arc::clone(&is_full),
+            takes_records,
+        };
+        (Site::start(Arc::new(disk), LogSettings::default()), is_full)
+    }
+
     fn check(&self) -> io::Result<()> {
         match self.is_full.load(Ordering::Relaxed) {
             true => Err(io::ErrorKind::StorageFull.into()),
@@ -457,14 +467,7 @@ impl Disk for FullDisk {
 /// The disks of all nodes are full, and the server is restarted before there is room again.
 #[test]
 fn a_promise_or_start_that_finds_the_disk_full_leaves_the_segment_as_it_was() {
-    let is_full = Arc::new(AtomicBool::new(false));
-    let site = Site::start(
-        Arc::new(FullDisk {
-            is_full: Arc::clone(&is_full),
-            takes_records: false,
-        }),
-        LogSettings::default(),
-    );
+    let (site, is_full) = FullDisk::site(false);
     let made = records(300);
     let end = site.append(1, BASE, &made[..100]);
     is_full.store(true, Ordering::Relaxed);
@@ -488,14 +491,7 @@ fn a_promise_or_start_that_finds_the_disk_full_leaves_the_segment_as_it_was() {
 /// a loss, and the node ended itself.
 #[test]
 fn promises_that_find_the_disk_full_leave_a_log_alone_that_grows_meanwhile() {
-    let is_full = Arc::new(AtomicBool::new(false));
-    let site = Site::start(
-        Arc::new(FullDisk {
-            is_full: Arc::clone(&is_full),
-            takes_records: true,
-        }),
-        LogSettings::default(),
-    );
+    let (site, is_full) = FullDisk::site(true);
     let made = records(20_000);
     is_full.store(true, Ordering::Relaxed);
     let is_over = AtomicBool::new(false);
@@ -534,14 +530,7 @@ fn promises_that_find_the_disk_full_leave_a_log_alone_that_grows_meanwhile() {
 /// Pages can be written only while there is room, and the log can be trimmed only after pages were written.
 #[test]
 fn records_leave_the_end_of_the_disk_to_pages_and_are_taken_again_when_there_is_room() {
-    let is_full = Arc::new(AtomicBool::new(false));
-    let site = Site::start(
-        Arc::new(FullDisk {
-            is_full: Arc::clone(&is_full),
-            takes_records: false,
-        }),
-        LogSettings::default(),
-    );
+    let (site, is_full) = FullDisk::site(false);
     // The second part does not fit into the zeros that follow the first.
     let made = records(110);
     let end = site.append(1, BASE, &made[..10]);
@@ -565,14 +554,7 @@ fn records_leave_the_end_of_the_disk_to_pages_and_are_taken_again_when_there_is_
 
 #[test]
 fn on_a_full_disk_records_use_up_the_zeros_and_the_log_grows_no_further() {
-    let is_full = Arc::new(AtomicBool::new(false));
-    let site = Site::start(
-        Arc::new(FullDisk {
-            is_full: Arc::clone(&is_full),
-            takes_records: false,
-        }),
-        LogSettings::default(),
-    );
+    let (site, is_full) = FullDisk::site(false);
     let made = records(1000);
     let first = site.append(1, BASE, &made[..1]);
     is_full.store(true, Ordering::Relaxed);
