@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use deployment::{Server, capture};
 
 use crate::report;
@@ -209,9 +209,14 @@ pub fn script(server: &Server, builtin: &str, clients: u32, seconds: u32) -> Res
             .parse::<f64>()
             .ok()
     };
+    let transactions =
+        after("number of transactions actually processed: ").context("pgbench printed no count")?;
+    ensure!(
+        transactions > 0.0,
+        "pgbench has run no transaction in {seconds} s, which include connecting {clients} clients; raise --seconds"
+    );
     Ok(Run {
-        transactions: after("number of transactions actually processed: ")
-            .context("pgbench printed no count")?,
+        transactions,
         tps: after("tps = ").context("pgbench printed no tps")?,
     })
 }
