@@ -204,11 +204,11 @@ pub struct HotLog {
     pub(super) hints: Mutex<Hints>,
     /// Known damaged places. Locked before the contents.
     pub(super) holes: Mutex<Vec<Hole>>,
-    /// The positions from which log is held. Locked first, and while files are trimmed, linked or mended.
+    /// The positions from which log is held. Locked first, and while files are removed, linked or mended.
     pub(super) holds: Mutex<Vec<Weak<Lsn>>>,
     /// Held while the last file is written or closed. Locked before the queue and the contents.
     last_file: Mutex<Preallocation>,
-    /// Whether a trimmed file waits to become the next one. Held while that file is renamed or written, and locked last.
+    /// Whether a trimmed file waits to become the next one. Held while it does, and locked last.
     pub(super) has_recycled: Mutex<bool>,
     observer: OnceLock<Weak<dyn LogObserver>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -455,6 +455,7 @@ impl HotLog {
     /// A file cannot be removed.
     pub fn clear(&self) -> io::Result<()> {
         self.drain();
+        let _files = self.holds.lock();
         self.drop_recycled()?;
         self.holes.lock().clear();
         let mut queue = self.queue.lock();
@@ -503,6 +504,8 @@ impl HotLog {
     /// # Errors
     /// There is still no room.
     pub fn try_disk_again(&self) -> io::Result<()> {
+        // The observer must have heard of the failure before the caller tells it that the failure is over.
+        self.drain();
         self.check_reserve(PROBE_BYTES as u64)?;
         let path = self.dir.join("probe");
         let probe = || {
@@ -514,22 +517,21 @@ impl HotLog {
         self.disk.remove(&path)?;
         result?;
         let _last_file = self.last_file.lock();
-        // The write that found no room may have been done in part. None of its bytes may remain after the frames.
-        let tail = self
-            .contents
-            .read()
-            .files
-            .last_key_value()
-            .map(|(_, file)| file.clone());
-        if let Some(tail) = tail {
-            tail.file.set_len(tail.bytes)?;
-            tail.file.sync()?;
-            if let Some(mut last) = self.contents.write().files.last_entry() {
-                last.get_mut().allocated = tail.bytes;
-            }
+        if let Ok((number, tail, _)) = self.tail() {
+            self.cut_after_frames(number, &tail)?;
         }
         self.queue.lock().failed = None;
         Ok(())
+    }
+
+    /// Durably ends the last file after its frames, which may be followed by the remains of a failed write. The caller has locked
+    /// that file.
+    fn cut_after_frames(&self, number: u64, tail: &LogFile) -> io::Result<()> {
+        if let Some(file) = self.contents.write().files.get_mut(&number) {
+            file.allocated = tail.bytes;
+        }
+        tail.file.set_len(tail.bytes)?;
+        tail.file.sync()
     }
 
     /// Checks that the reserve at the end of the disk remains free. Records must not use it, because they can be
@@ -561,10 +563,8 @@ impl HotLog {
         if last.bytes == FILE_HEADER_BYTES as u64 {
             return Ok(number);
         }
-        // The frames may be followed by the remains of a failed write.
         last.file.end_appends();
-        last.file.set_len(last.bytes)?;
-        last.file.sync()?;
+        self.cut_after_frames(number, &last)?;
         match create_file(&*self.disk, &self.dir, self.segment, number + 1, scl) {
             Ok(file) => drop(self.contents.write().files.insert(number + 1, file)),
             Err(error) => {

@@ -158,6 +158,10 @@ pub(super) fn scan(
         if !kept {
             disk.remove(&path).map_err(io_error(&path))?;
             disk.sync_dir(dir).map_err(io_error(dir))?;
+            // Appends go on in the file before it.
+            if let Some(last) = scanner.scan.files.values_mut().next_back() {
+                unshare(disk, &last.path, &mut last.file).map_err(io_error(&last.path))?;
+            }
         }
         if scanner.scan.found.damage.is_some() {
             break;

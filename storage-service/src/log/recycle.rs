@@ -8,6 +8,7 @@
 //! ```
 //! Invariant: a file that is full has none of its earlier content. The recycled file is cut to the size at which a file is closed.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -24,30 +25,35 @@ use crate::disk::Disk;
 const RECYCLED: &str = "recycled";
 
 impl HotLog {
-    /// Takes a trimmed file out of the log. It is kept for recycling if no other is and the disk has room, unless a reader or
-    /// a clone still uses it. The caller syncs the directory.
-    pub(super) fn retire(&self, file: &LogFile) -> io::Result<()> {
-        let is_unused = Arc::strong_count(&file.file) == 1 && !self.disk.is_linked(&file.path)?;
-        if is_unused && self.disk_pressure() == DiskPressure::Low {
-            let mut has_recycled = self.has_recycled.lock();
-            let recycled = self.dir.join(RECYCLED);
-            if !*has_recycled && self.disk.rename(&file.path, &recycled).is_ok() {
-                // The file must not come back under its old name with a new header.
-                self.disk.sync_dir(&self.dir)?;
-                *has_recycled = true;
-                return Ok(());
+    /// Durably takes trimmed files out of the directory, oldest first. After an error, `files` has those that are still there.
+    pub(super) fn retire(&self, files: &mut BTreeMap<u64, LogFile>) -> io::Result<()> {
+        while let Some(oldest) = files.first_entry() {
+            let file = oldest.get();
+            let is_recycled =
+                self.may_recycle(file)? && self.disk.rename(&file.path, &self.dir.join(RECYCLED)).is_ok();
+            if !is_recycled {
+                self.disk.remove(&file.path)?;
             }
+            oldest.remove();
+            self.disk.sync_dir(&self.dir)?;
+            // Not before the sync: the file must not come back under its old name with a new header.
+            *self.has_recycled.lock() |= is_recycled;
         }
-        self.disk.remove(&file.path)
+        Ok(())
     }
 
-    /// Frees the space of the recycled file, if there is one.
+    /// A file is kept for recycling if no other is and the disk has room, unless a reader or a clone still uses it.
+    fn may_recycle(&self, file: &LogFile) -> io::Result<bool> {
+        let is_unused = Arc::strong_count(&file.file) == 1 && !self.disk.is_linked(&file.path)?;
+        Ok(is_unused && self.disk_pressure() == DiskPressure::Low && !*self.has_recycled.lock())
+    }
+
+    /// Frees the space of the recycled file, if there is one. The caller has locked the holds.
     pub(super) fn drop_recycled(&self) -> io::Result<()> {
         let mut has_recycled = self.has_recycled.lock();
-        match std::mem::take(&mut *has_recycled) {
-            true => remove_recycled(&*self.disk, &self.dir),
-            false => Ok(()),
-        }
+        *has_recycled = false;
+        // A trim that has failed may have left one, too.
+        remove_recycled(&*self.disk, &self.dir)
     }
 
     /// Durably creates a file without frames, from the recycled one if there is one.

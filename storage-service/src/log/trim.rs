@@ -1,5 +1,6 @@
 //! Removes whole files that are not needed, or that may not be kept any longer.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use types::Lsn;
@@ -44,7 +45,7 @@ impl HotLog {
     /// Returns the number of removed files.
     ///
     /// # Errors
-    /// A file cannot be removed.
+    /// A file cannot be removed. It stays in the log, with those after it, until a later trim.
     pub fn trim(&self, mut needs: Needs) -> io::Result<usize> {
         let mut holds = self.holds.lock();
         holds.retain(|hold| hold.strong_count() > 0);
@@ -56,7 +57,7 @@ impl HotLog {
             self.drop_recycled()?;
         }
         let limits = self.limits();
-        let removed = {
+        let mut removed = {
             let mut contents = self.contents.write();
             let file_of = |lsn| {
                 let holds_it = contents.places.range(..=lsn).next_back();
@@ -68,7 +69,7 @@ impl HotLog {
             };
             let (kept_first, members_first) = (file_of(kept_from), file_of(needs.members));
             let mut bytes: u64 = contents.files.values().map(|file| file.bytes).sum();
-            let mut removed = Vec::new();
+            let mut removed = BTreeMap::new();
             while let Some((&number, file)) = contents.files.first_key_value()
                 && number < kept_first
             {
@@ -77,7 +78,7 @@ impl HotLog {
                     break;
                 }
                 bytes -= file.bytes;
-                removed.extend(contents.files.remove(&number));
+                removed.extend(contents.files.pop_first());
             }
             if removed.is_empty() {
                 return Ok(0);
@@ -90,11 +91,11 @@ impl HotLog {
             self.hints.lock().clear();
             removed
         };
-        for file in &removed {
-            self.retire(file)?;
-        }
-        self.disk.sync_dir(&self.dir)?;
-        Ok(removed.len())
+        let count = removed.len();
+        let retired = self.retire(&mut removed);
+        // If a later trim passed over these, recovery would find a gap in the numbers.
+        self.contents.write().files.append(&mut removed);
+        retired.map(|()| count)
     }
 
     /// Whether the disk is nearly full and the log after `needed_from` contributes to that.

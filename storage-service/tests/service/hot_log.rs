@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use storage_service::disk::{Disk, QuotaDisk, RealDisk};
+use storage_service::disk::{Disk, QuotaDisk, RealDisk, Room};
 use storage_service::log::frame::{ChecksumSeed, FileHeader, Frame};
 use storage_service::log::{Appended, LogRecords};
 use types::{Lsn, SegmentId};
@@ -254,6 +254,29 @@ fn a_write_that_was_cut_short_by_a_full_disk_leaves_nothing_behind() {
     let (log, found) = place.open(&history);
     assert_eq!((found.scl, found.damage), (made[3].end, None));
     assert_eq!(log.read(BASE).unwrap(), made);
+}
+
+/// A segment becomes read-only when it hears of a failure, and writable when the disk has room. In the other order, it would stay
+/// read-only.
+#[test]
+fn room_on_the_disk_is_not_reported_before_the_failure_is() {
+    let disk = MachineDisk::default();
+    let log = in_memory(&disk, ONE_FILE).begin(&history(&[(1, BASE)]));
+    let set_free = |free_bytes| {
+        disk.set_room(Room {
+            free_bytes,
+            total_bytes: 100 << 30,
+        });
+    };
+    set_free(0);
+    log.delay_failures(Duration::from_millis(200));
+    log.hot.append(batch(epoch(1), BASE, &records(1)));
+    while !log.hot.is_waiting_for_space() {
+        std::thread::yield_now();
+    }
+    set_free(50 << 30);
+    log.hot.try_disk_again().unwrap();
+    assert_eq!(log.troubles().len(), 1);
 }
 
 /// A peer that catches up reads old log from a spinning disk, one megabyte after another.

@@ -1,6 +1,7 @@
 //! Trimmed log files that become new ones, with their earlier frames still in them.
 
 use std::fs;
+use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use storage_service::disk::{Disk, RealDisk, Room};
 use storage_service::log::Needs;
 use storage_service::log::frame::FILE_HEADER_BYTES;
-use types::{History, Lsn};
+use types::{History, Lsn, SegmentId};
 use wal::RawRecord;
 
 use crate::derived_support::{BASE, FACTS, WalWriter, main_fork};
@@ -74,15 +75,25 @@ impl Filling {
 
     /// Trims all files but the last.
     fn trim(&mut self) {
+        assert!(self.try_trim().unwrap() > 0);
+    }
+
+    fn try_trim(&mut self) -> io::Result<usize> {
         let own = self.log.hot.scl();
         let needs = Needs {
             own,
             members: own,
             slots: Lsn::MAX,
         };
-        assert!(self.log.hot.trim(needs).unwrap() > 0);
+        let trimmed = self.log.hot.trim(needs);
         let begin = self.log.hot.begin();
         self.records.retain(|record| record.end > begin);
+        trimmed
+    }
+
+    fn clone_into(&self, dir: &Path) -> io::Result<()> {
+        let scl = self.log.hot.scl();
+        self.log.hot.link_into(dir, SegmentId::random(), BASE..scl, scl)
     }
 
     /// Opens the log again after `meanwhile`, and checks that it has all records and no damage.
@@ -164,6 +175,45 @@ fn a_power_failure_while_a_file_is_recycled_loses_nothing() {
         filling.restart(|| disk.lose_power());
         assert!(disk.open(Path::new("/log/recycled"), false).is_err());
     }
+}
+
+#[test]
+fn a_trim_that_fails_halfway_leaves_no_gap_in_the_files() {
+    let disk = MachineDisk::default();
+    let mut filling = Filling::new(disk.clone(), Path::new("/log"));
+    filling.append_until_file(4);
+    disk.fail_next_dir_sync();
+    filling.try_trim().unwrap_err();
+    filling.append_until_file(5);
+    assert_eq!(filling.try_trim().unwrap(), 3);
+    filling.restart(|| disk.lose_power());
+}
+
+#[test]
+fn a_recycled_file_that_a_failed_clone_has_cut_does_not_grow_into_the_reserve() {
+    let disk = MachineDisk::default();
+    let mut filling = Filling::new(disk.clone(), Path::new("/log"));
+    filling.trim();
+    filling.append_until_file(3);
+    disk.fail_next_dir_sync();
+    filling.clone_into(Path::new("/clone")).unwrap_err();
+    disk.set_room(Room {
+        free_bytes: 1 << 20,
+        total_bytes: 100 << 30,
+    });
+    assert!(!filling.append());
+}
+
+#[test]
+fn a_file_that_a_clone_shares_is_not_written_if_the_next_one_is_lost() {
+    let (dir, clone) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let filling = Filling::new(RealDisk, dir.path());
+    filling.clone_into(clone.path()).unwrap();
+    let shared = fs::read(file(clone.path(), 2)).unwrap();
+    let mut filling = filling.restart(|| fs::write(file(dir.path(), 3), [0; FILE_HEADER_BYTES]).unwrap());
+    assert!(filling.append());
+    assert!(fs::read(file(clone.path(), 2)).unwrap() == shared);
+    filling.restart(|| {});
 }
 
 #[test]

@@ -30,12 +30,14 @@ pub use slow_disk::SlowDisk;
 #[derive(Default)]
 struct Observer {
     troubles: Mutex<Vec<String>>,
+    failure_delay: Mutex<Duration>,
 }
 
 impl LogObserver for Observer {
     fn synced(&self, _scl: Lsn) {}
 
     fn failed(&self, error: &io::Error) {
+        std::thread::sleep(*self.failure_delay.lock());
         self.troubles.lock().push(format!("failed: {error}"));
     }
 
@@ -117,6 +119,11 @@ impl TestLog {
             bytes: Bytes::copy_from_slice(stored.bytes),
         };
         Ok(records.iter().map(raw).collect())
+    }
+
+    /// Makes the observer slow to note a failure.
+    pub fn delay_failures(&self, delay: Duration) {
+        *self.observer.failure_delay.lock() = delay;
     }
 
     /// Returns the failures and damage reported so far.
