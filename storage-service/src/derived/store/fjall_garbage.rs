@@ -7,6 +7,7 @@
 //! 2. A later compaction drops the files in which everything is stale. It rewrites a quarter of those in which much is.
 //! 3. The next rotation of a memtable removes the old files, unless a view still needs them.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use fjall::{AbstractTree, Keyspace};
 use types::Lsn;
 
 use super::{FjallSettings, PageStore, Space, StoreBatch, StoreError, VersionKey};
-use crate::disk::{Disk, RealDisk};
+use crate::disk::Room;
 
 /// Compaction begins when one in this many bytes is garbage, at 1.5 times the live images.
 const GARBAGE_ONE_IN: u64 = 3;
@@ -29,6 +30,9 @@ pub(super) struct Collector {
     /// Garbage that the engine does not free, because it is in too few files or spread too thinly.
     stuck_bytes: u64,
     not_before: Instant,
+    garbage_share: f32,
+    /// Whether the last compaction that was due had no room.
+    lacks_room: bool,
 }
 
 /// The use of the value files.
@@ -52,14 +56,21 @@ impl Collector {
             least_bytes: settings.value_file_bytes / 8,
             stuck_bytes: 0,
             not_before: Instant::now(),
+            garbage_share: settings.garbage_share,
+            lacks_room: false,
         }
     }
 
-    /// Compacts once if that is due. Returns whether this has made progress.
-    pub fn step(&mut self, store: &impl PageStore, pages: &Keyspace) -> Result<bool, StoreError> {
+    /// Compacts once if that is due, and the disk has `room` for it. Returns whether this has made progress.
+    pub fn step(
+        &mut self,
+        store: &impl PageStore,
+        pages: &Keyspace,
+        room: impl FnOnce() -> Option<Room>,
+    ) -> Result<bool, StoreError> {
         let before = Usage::of(pages);
         self.stuck_bytes = self.stuck_bytes.min(before.stale_bytes);
-        if !self.is_due(&before) || !has_room(pages, &before) {
+        if !self.is_due(&before) || room().is_some_and(|room| !self.fits(pages, &before, room)) {
             if before.obsolete_bytes >= self.least_bytes {
                 remove_obsolete(store)?;
             }
@@ -77,6 +88,22 @@ impl Collector {
             after.listed_bytes < before.listed_bytes || after.stale_bytes > before.stale_bytes;
         self.stuck_bytes = if has_progressed { 0 } else { after.stale_bytes };
         Ok(has_progressed)
+    }
+
+    /// Whether the keys and the images that a compaction writes fit on the disk. They may take half of the reserve, because the
+    /// log fills everything else, and the space would then never come back. Warns when they no longer fit.
+    fn fits(&mut self, pages: &Keyspace, usage: &Usage, room: Room) -> bool {
+        let key_bytes = pages.disk_space().saturating_sub(usage.listed_bytes);
+        let needed_bytes = key_bytes + rewritten_bytes(pages, self.garbage_share) + room.reserve_bytes() / 2;
+        let lacked_room = std::mem::replace(&mut self.lacks_room, room.free_bytes < needed_bytes);
+        if self.lacks_room && !lacked_room {
+            tracing::warn!(
+                "the space of deleted pages in {} cannot be reclaimed until the disk has {} MB free",
+                pages.path().display(),
+                needed_bytes.div_ceil(1 << 20)
+            );
+        }
+        !self.lacks_room
     }
 
     fn is_due(&self, usage: &Usage) -> bool {
@@ -121,12 +148,29 @@ impl Usage {
     }
 }
 
-/// Whether the images that a compaction is expected to rewrite leave room for the log.
-fn has_room(pages: &Keyspace, usage: &Usage) -> bool {
-    let live_bytes = usage.listed_bytes.saturating_sub(usage.stale_bytes);
-    let rewritten_bytes = usage.stale_bytes.min(live_bytes) / 2;
-    let room = RealDisk.room(pages.path());
-    room.is_none_or(|room| room.free_bytes > room.reserve_bytes() + rewritten_bytes)
+/// Returns the bytes of images that a compaction would copy to new files. Mirrors `pick_blob_files_to_rewrite` (lsm-tree 3.1.10):
+/// those of the oldest quarter of the files that have `garbage_share` or more, and also something else.
+fn rewritten_bytes(pages: &Keyspace, garbage_share: f32) -> u64 {
+    let manifest = pages.tree.current_version();
+    // The engine tells only sums, so each file is put into collections of its own.
+    let (mut files, mut garbage) = ((*manifest.blob_files).clone(), manifest.gc_stats().clone());
+    manifest
+        .blob_files
+        .list_ids()
+        .for_each(|id| drop(files.remove(*id)));
+    garbage.clear();
+    let mut live_bytes = BTreeMap::new();
+    for (&id, &entry) in manifest.gc_stats().iter() {
+        files.extend(manifest.blob_files.get(id).map(|file| (id, file.clone())));
+        garbage.insert(id, entry);
+        let (all, stale) = (files.on_disk_size(), garbage.stale_bytes());
+        if stale < all && stale as f32 / all as f32 >= garbage_share {
+            live_bytes.insert(id, all - stale);
+        }
+        files.remove(id);
+        garbage.remove(&id);
+    }
+    live_bytes.values().take(live_bytes.len() / 4).sum()
 }
 
 /// Flushes both spaces, and causes step 3. An empty memtable is not rotated, so this deletes a key that never exists.

@@ -10,6 +10,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use super::fjall_garbage::Collector;
 use super::fjall_snapshot::link_store;
 use super::fjall_writeback::Writeback;
 use super::{PageStore, Space, StoreBatch, StoreError, StoreView, Version, VersionKey};
+use crate::disk::{Disk, RealDisk};
 
 /// Limits of one store.
 #[derive(Clone, Debug)]
@@ -79,6 +81,8 @@ pub struct FjallStore {
     commits: RwLock<()>,
     /// Held while memtables are changed or rotated, so that no commit is split between two of them.
     memtables: Mutex<()>,
+    /// The sequence number after that of the last complete commit.
+    applied: AtomicU64,
     collector: Mutex<Collector>,
     database: Database,
     pages: Keyspace,
@@ -156,6 +160,7 @@ impl FjallStore {
             directory: directory.to_owned(),
             commits: RwLock::default(),
             memtables: Mutex::default(),
+            applied: AtomicU64::default(),
             collector: Mutex::new(Collector::new(settings)),
             database,
             pages,
@@ -184,6 +189,7 @@ impl FjallStore {
             };
         }
         self.database.supervisor.snapshot_tracker.publish(sequence_number);
+        self.applied.store(sequence_number + 1, Ordering::Release);
     }
 
     /// Begins a new memtable if the present one has `least_bytes`. Usually the engine's thread writes the old one out. With
@@ -242,8 +248,14 @@ pub(super) fn empty_journal(directory: &Path) -> io::Result<()> {
 
 impl PageStore for FjallStore {
     fn view(&self) -> Box<dyn StoreView> {
+        let snapshot = self.database.snapshot();
+        // Flushes and compactions publish numbers of their own (lsm-tree 3.1.10, `upgrade_version`), and with them that of a
+        // commit in progress. The view includes such a commit, so it waits for the rest.
+        if snapshot.seqno() > self.applied.load(Ordering::Acquire) {
+            drop(self.memtables.lock());
+        }
         Box::new(FjallView {
-            snapshot: self.database.snapshot(),
+            snapshot,
             pages: self.pages.clone(),
             meta: self.meta.clone(),
         })
@@ -287,7 +299,8 @@ impl PageStore for FjallStore {
     }
 
     fn reclaim_space(&self) -> Result<bool, StoreError> {
-        self.collector.lock().step(self, &self.pages)
+        let room = || RealDisk.room(&self.directory);
+        self.collector.lock().step(self, &self.pages, room)
     }
 
     fn set_incremental_writeback(&self, is_incremental: bool) {
@@ -357,5 +370,99 @@ impl StoreView for FjallView {
             .snapshot
             .range(self.keyspace(space), from.to_vec()..to.to_vec());
         Box::new(range.map(version))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicBool;
+
+    use super::*;
+    use crate::disk::Room;
+
+    const PAGES: u32 = 800;
+    const STORED_BYTES: u64 = PAGES as u64 * 8192;
+    const RESERVE_BYTES: u64 = 1 << 20;
+
+    /// Returns a store with many files of images, of which those of `deleted` pages are garbage.
+    fn store_without(directory: &Path, deleted: impl Fn(&u32) -> bool) -> FjallStore {
+        let settings = FjallSettings {
+            value_file_bytes: 128 << 10,
+            ..FjallSettings::default()
+        };
+        let store = FjallStore::open(directory, &settings).unwrap();
+        let (mut images, mut deletions) = (StoreBatch::default(), StoreBatch::default());
+        for page in 0..PAGES {
+            let (key, lsn) = (page.to_be_bytes().to_vec(), Lsn(1));
+            images.put(Space::Pages, &key, lsn, vec![1; 8192]);
+            if deleted(&page) {
+                deletions.delete(Space::Pages, &VersionKey { key, lsn });
+            }
+        }
+        store.commit(images).unwrap();
+        store.flush(Space::Pages).unwrap();
+        store.commit(deletions).unwrap();
+        store
+    }
+
+    /// Reclaims what it can on a disk that has `free_bytes`, and returns the store's size in percent of all images.
+    fn percent_left(store: &FjallStore, free_bytes: u64) -> u64 {
+        let room = Room {
+            free_bytes,
+            total_bytes: 4 * RESERVE_BYTES,
+        };
+        assert_eq!(room.reserve_bytes(), RESERVE_BYTES);
+        while store
+            .collector
+            .lock()
+            .step(store, &store.pages, || Some(room))
+            .unwrap()
+        {}
+        100 * store.disk_bytes() / STORED_BYTES
+    }
+
+    #[test]
+    fn the_space_of_a_dropped_table_comes_back_on_a_disk_that_the_log_has_filled() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store_without(directory.path(), |page| *page < PAGES / 2);
+        assert_eq!(percent_left(&store, RESERVE_BYTES / 2), 100);
+        assert!((50..55).contains(&percent_left(&store, RESERVE_BYTES - 1)));
+    }
+
+    #[test]
+    fn images_are_rewritten_only_if_their_copies_fit() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store_without(directory.path(), |page| page % 2 == 0);
+        // Half of a quarter of the files is copied.
+        assert_eq!(percent_left(&store, RESERVE_BYTES / 2 + STORED_BYTES / 10), 100);
+        assert!(percent_left(&store, RESERVE_BYTES / 2 + STORED_BYTES / 7) < 80);
+    }
+
+    #[test]
+    fn a_view_has_all_of_a_commit_or_nothing_while_the_engine_compacts() {
+        const KEYS: u32 = 20_000;
+        let directory = tempfile::tempdir().unwrap();
+        let store = store_without(directory.path(), |_| false);
+        let is_done = AtomicBool::new(false);
+        let newest = |view: &dyn StoreView, key: u32| {
+            let found = view.newest(Space::Meta, &key.to_be_bytes(), Lsn::MAX).unwrap();
+            found.map(|(lsn, _)| lsn)
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for lsn in 1..=10 {
+                    let mut batch = StoreBatch::default();
+                    (0..KEYS)
+                        .for_each(|key| batch.put(Space::Meta, &key.to_be_bytes(), Lsn(lsn), Vec::new()));
+                    store.commit(batch).unwrap();
+                }
+                is_done.store(true, Ordering::Relaxed);
+            });
+            while !is_done.load(Ordering::Relaxed) {
+                store.pages.major_compact().unwrap();
+                let view = store.view();
+                assert_eq!(newest(&*view, 0), newest(&*view, KEYS - 1));
+            }
+        });
     }
 }
