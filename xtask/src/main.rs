@@ -55,6 +55,9 @@ enum Task {
     ///
     /// Example: cargo xtask package --postgres 17
     Package(package::PackageOptions),
+    /// Run the load for profile-guided optimization. It is a step of that build.
+    #[command(hide = true)]
+    Train(Box<bench::BenchOptions>),
 }
 
 fn main() -> ExitCode {
@@ -74,6 +77,7 @@ fn dispatch(arguments: Arguments) -> Result<ExitCode> {
         Task::Test(options) => verify::test(&options),
         Task::Fuzz(options) => fuzz::fuzz(&options),
         Task::Package(options) => package::package(&options).map(|()| ExitCode::SUCCESS),
+        Task::Train(options) => bench::train(&options).map(|()| ExitCode::SUCCESS),
         Task::Bench(options) => bench::bench(&options).map(|()| ExitCode::SUCCESS),
     }
 }

@@ -18,7 +18,21 @@ pub fn target_directory() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace_root().join("target"), PathBuf::from)
 }
 
-/// Directories of one major version of PostgreSQL and of this workspace's release build.
+/// Whether the environment has `PG_QUORUM_PGO=1`, which chooses the build with profile-guided optimization in place of the release
+/// build.
+pub fn is_profile_guided() -> bool {
+    std::env::var_os("PG_QUORUM_PGO").is_some_and(|value| value == "1")
+}
+
+fn build_directory() -> PathBuf {
+    target_directory().join(if is_profile_guided() {
+        "profile-guided"
+    } else {
+        "release"
+    })
+}
+
+/// Directories of one major version of PostgreSQL and of this workspace's build.
 #[derive(Clone, Debug)]
 pub struct Binaries {
     pub major: PgMajor,
@@ -44,12 +58,12 @@ impl Binaries {
         }
     }
 
-    /// Locates this major version and the release build, whether or not they exist.
+    /// Locates this major version and the chosen build, whether or not they exist.
     pub fn of(major: PgMajor) -> Binaries {
         Binaries {
             major,
             postgres: installation_root(major).join(format!("usr/lib/postgresql/{major}/bin")),
-            ours: target_directory().join("release"),
+            ours: build_directory(),
         }
     }
 
@@ -68,7 +82,7 @@ impl Binaries {
 
     /// Returns the path of the extension's library for this major version in the build output.
     pub fn built_library(&self) -> PathBuf {
-        target_directory().join(format!("release/pg{}/libpg_quorum.so", self.major))
+        build_directory().join(format!("pg{}/libpg_quorum.so", self.major))
     }
 
     /// Returns one of `pg_config`'s directories, such as `--pkglibdir`.

@@ -28,7 +28,7 @@ mod server;
 mod settings;
 
 pub use account::Account;
-pub use binaries::{Binaries, target_directory, workspace_root};
+pub use binaries::{Binaries, is_profile_guided, target_directory, workspace_root};
 pub use certificates::Certificates;
 pub use command::{capture, run};
 pub use installation::{CACHE_DIRECTORY, debian_release, distribution_major, installation_root};

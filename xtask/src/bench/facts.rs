@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::Result;
-use deployment::capture;
+use deployment::{capture, is_profile_guided};
 
 use super::comparison::lineup;
 use super::figure::{Figures, median};
@@ -38,6 +38,15 @@ pub fn report(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         (
             "server",
             capture(Command::new(bench.binaries.postgres("postgres")).arg("--version"))?,
+        ),
+        (
+            "build",
+            if is_profile_guided() {
+                "profile-guided"
+            } else {
+                "release"
+            }
+            .to_owned(),
         ),
         (
             "settings",

@@ -10,8 +10,9 @@ use serde::Deserialize;
 use super::figure::Figures;
 use super::kernel::{bytes_below, proc_number};
 use super::psql::write_wal;
-use super::setup::{Bench, build_driver};
+use super::setup::Bench;
 use crate::report;
+use crate::setup::build_driver;
 
 /// The output of the driver `ingest_speed`.
 #[derive(Deserialize)]
@@ -25,7 +26,7 @@ struct Ingested {
 }
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let driver = build_driver(bench, "ingest_speed")?;
+    let driver = build_driver("ingest_speed")?;
     let mut rig = bench.plain()?;
     // This server only supplies the WAL, so it need not wait for its disk.
     let quiet = Settings::default()

@@ -7,14 +7,15 @@ use deployment::capture;
 
 use super::figure::{Figures, median, quantile};
 use super::psql::{pgbench, psql};
-use super::setup::{Bench, build_driver};
+use super::setup::Bench;
 use super::standby::Standby;
 use crate::report;
+use crate::setup::build_driver;
 
 const CLIENTS: u32 = 4;
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let driver = build_driver(bench, "replica_lag")?;
+    let driver = build_driver("replica_lag")?;
     let rigs = [bench.quorum()?, bench.plain()?];
     for rig in &rigs {
         psql(

@@ -42,6 +42,7 @@ mod setup;
 mod standby;
 mod start;
 mod steady;
+mod training;
 mod wire;
 mod workloads;
 
@@ -54,6 +55,7 @@ use types::PgMajor;
 
 use self::figure::Figures;
 use self::setup::Bench;
+pub use self::training::train;
 use crate::{report, setup as machine};
 
 #[derive(Args, Clone)]

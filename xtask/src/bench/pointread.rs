@@ -10,8 +10,9 @@ use serde::Deserialize;
 
 use super::figure::{Figures, median};
 use super::psql::{number, psql};
-use super::setup::{Bench, build_driver};
+use super::setup::Bench;
 use crate::report;
+use crate::setup::build_driver;
 
 const LOOKUPS: u32 = 2000;
 /// Accounts from one lookup to the next: several pages apart, so that no two lookups read consecutive pages.
@@ -24,7 +25,7 @@ struct Echoed {
 }
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let driver = build_driver(bench, "page_echo")?;
+    let driver = build_driver("page_echo")?;
     let rig = bench.quorum()?;
     rig.restart_with(&[("shared_buffers", "16MB")])?;
     let echo_address = format!("{}:{}", Ipv4Addr::LOCALHOST, bench.options.port_base + 3);

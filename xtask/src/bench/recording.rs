@@ -9,7 +9,8 @@ use anyhow::{Context, Result, bail};
 use deployment::{Server, Settings, ShutdownMode, capture};
 use serde::de::DeserializeOwned;
 
-use super::setup::{Bench, Rig, build_driver, copy_tree};
+use super::setup::{Bench, Rig, copy_tree};
+use crate::setup::build_driver;
 
 /// How long stock PostgreSQL may take for its redo.
 const REDO_PATIENCE: Duration = Duration::from_secs(600);
@@ -30,7 +31,7 @@ impl Recording {
         prepare: impl FnOnce(&Server) -> Result<()>,
         load: impl FnOnce(&Server) -> Result<()>,
     ) -> Result<Recording> {
-        let driver = build_driver(bench, "redo_speed")?;
+        let driver = build_driver("redo_speed")?;
         let rig = bench.plain()?;
         prepare(&rig.server)?;
         rig.server.stop(ShutdownMode::Fast)?;

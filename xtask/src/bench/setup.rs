@@ -13,7 +13,6 @@ use deployment::{
 use super::BenchOptions;
 use super::psql::fill;
 use crate::report;
-use crate::setup::build_with_tests;
 
 /// The state shared by all benchmarks.
 pub struct Bench<'a> {
@@ -179,12 +178,6 @@ pub fn tuning() -> Settings {
 
 pub fn copy_tree(server: &Server, from: &Path, to: &Path) -> Result<()> {
     run(server.account.command("cp").args(["-a", "--"]).arg(from).arg(to))
-}
-
-/// Builds a benchmark's driver, a program in the tests' crate, and returns its path.
-pub fn build_driver(bench: &Bench<'_>, name: &str) -> Result<PathBuf> {
-    build_with_tests(&bench.binaries, &[name])?;
-    Ok(Binaries::of(bench.binaries.major).ours.join(name))
 }
 
 impl Drop for Rig {

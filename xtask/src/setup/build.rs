@@ -1,18 +1,28 @@
-//! The release build of the programs that a deployment runs.
+//! The build of the programs that a deployment runs.
 
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::Result;
-use deployment::{Binaries, capture, run, workspace_root};
+use deployment::{Binaries, capture, is_profile_guided, run, target_directory, workspace_root};
 use types::PgMajor;
 
 use super::kept_library::KeptLibrary;
+use super::pgo;
 use crate::report;
 
 /// The version that the extension's default feature selects.
 pub const DEFAULT_FEATURE: PgMajor = PgMajor::V15;
 /// The environment variable that tells pgrx whose headers to read.
 const PG_CONFIG_VARIABLE: &str = "PGRX_PG_CONFIG_PATH";
+pub(super) const PROGRAMS: [&str; 2] = ["quorumd", "quorumctl"];
+pub(super) const PRODUCT: [&str; 3] = [
+    "--package=storage-service",
+    "--package=quorumctl",
+    "--package=pg_quorum",
+];
+/// Any one test brings in the features of all dev-dependencies.
+const WITH_TESTS: [&str; 2] = ["--workspace", "--test=harness"];
 
 /// Returns a cargo command that runs in the workspace.
 pub fn cargo(arguments: &[&str]) -> Command {
@@ -41,54 +51,74 @@ pub fn cargo(arguments: &[&str]) -> Command {
 /// # Errors
 /// The build fails.
 pub fn build(binaries: &Binaries) -> Result<()> {
-    let packages = [
-        "--package=storage-service",
-        "--package=quorumctl",
-        "--package=pg_quorum",
-    ];
-    build_selection(binaries, &packages, &[])
+    build_selection(binaries, &PRODUCT)
 }
 
-/// Like [`build`], with the features that dependencies have in tests, and with more `programs`. Otherwise, tests and benchmarks
-/// would build most crates twice.
+/// Like [`build`], with the features that dependencies have in tests. Otherwise, tests and benchmarks would build most crates twice.
+pub(super) fn build_with_tests(binaries: &Binaries) -> Result<()> {
+    build_selection(binaries, &WITH_TESTS)
+}
+
+/// Builds a benchmark's driver, a program in the tests' crate, and returns its path.
 ///
 /// # Errors
 /// The build fails.
-pub fn build_with_tests(binaries: &Binaries, programs: &[&str]) -> Result<()> {
-    // Any one test brings in the features of all dev-dependencies.
-    build_selection(binaries, &["--workspace", "--test=harness"], programs)
+pub fn build_driver(name: &str) -> Result<PathBuf> {
+    let mut command = cargo_build(&WITH_TESTS, &[name]);
+    command.args([
+        "--release",
+        "--config=profile.release.package.pg-quorum-tests.opt-level=3",
+    ]);
+    capture(&mut command)?;
+    Ok(target_directory().join("release").join(name))
 }
 
-fn build_selection(binaries: &Binaries, selection: &[&str], programs: &[&str]) -> Result<()> {
-    let major = binaries.major;
-    let mut command = cargo(&["build", "--release", "--message-format=json-render-diagnostics"]);
-    command.args(selection).stderr(Stdio::inherit());
-    for program in ["quorumd", "quorumctl"].iter().chain(programs) {
-        command.args(["--bin", program]);
+fn build_selection(binaries: &Binaries, selection: &[&str]) -> Result<()> {
+    if is_profile_guided() {
+        return pgo::build(binaries);
     }
-    if !programs.is_empty() {
-        // They are the drivers of benchmarks.
-        command.arg("--config=profile.release.package.pg-quorum-tests.opt-level=3");
-    }
+    let mut command = cargo_build(selection, &PROGRAMS);
+    command.arg("--release");
     let library = KeptLibrary::of(binaries)?;
     if library.is_current() {
         return capture(&mut command).map(drop);
     }
     report::step(&format!(
-        "Building for PostgreSQL {major} (the first time takes minutes)"
+        "Building for PostgreSQL {} (the first time takes minutes)",
+        binaries.major
     ));
-    if library.is_for_another_release() {
-        // Cargo does not notice new headers: packaged files keep the time at which they were built.
-        run(&mut cargo(&["clean", "--release", "--package=pgrx-pg-sys"]))?;
+    forget_old_headers(&library, &["--release"])?;
+    select_library(&mut command, binaries);
+    library.build_with(&mut command)
+}
+
+/// Returns a `cargo build` that reports its files as JSON.
+pub(super) fn cargo_build(arguments: &[&str], programs: &[&str]) -> Command {
+    let mut command = cargo(&["build", "--message-format=json-render-diagnostics"]);
+    command.args(arguments).stderr(Stdio::inherit());
+    for program in programs {
+        command.args(["--bin", program]);
     }
+    command
+}
+
+/// Adds the extension for this server to a build.
+pub(super) fn select_library(command: &mut Command, binaries: &Binaries) {
     command
         .arg("--lib")
         .env(PG_CONFIG_VARIABLE, binaries.postgres("pg_config"));
-    if major != DEFAULT_FEATURE {
+    if binaries.major != DEFAULT_FEATURE {
         command.args([
             "--no-default-features",
-            &format!("--features=pg_quorum/pg{major}"),
+            &format!("--features=pg_quorum/pg{}", binaries.major),
         ]);
     }
-    library.build_with(&mut command)
+}
+
+/// Cargo does not notice new headers: packaged files keep the time at which they were built.
+pub(super) fn forget_old_headers(library: &KeptLibrary, profile: &[&str]) -> Result<()> {
+    if library.is_for_another_release() {
+        run(cargo(&["clean", "--package=pgrx-pg-sys"]).args(profile))?;
+    }
+    Ok(())
 }

@@ -18,6 +18,8 @@ pub struct KeptLibrary {
     server: PathBuf,
     compiler: String,
     last_build: Option<BuildNote>,
+    /// Where to keep the programs of the same build, if anywhere.
+    programs: Option<PathBuf>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -35,11 +37,15 @@ struct BuildNote {
 struct Artifact {
     manifest_path: PathBuf,
     filenames: Vec<PathBuf>,
+    executable: Option<PathBuf>,
 }
 
 impl KeptLibrary {
     pub fn of(binaries: &Binaries) -> Result<KeptLibrary> {
-        let path = binaries.built_library();
+        KeptLibrary::at(binaries.built_library(), binaries)
+    }
+
+    pub fn at(path: PathBuf, binaries: &Binaries) -> Result<KeptLibrary> {
         let note = fs::read(path.with_extension("json")).unwrap_or_default();
         let flags = std::env::var("RUSTFLAGS").unwrap_or_default();
         Ok(KeptLibrary {
@@ -47,7 +53,16 @@ impl KeptLibrary {
             server: binaries.pg_config("--version")?,
             compiler: capture(Command::new("rustc").arg("--version"))? + &flags,
             last_build: serde_json::from_slice(&note).ok(),
+            programs: None,
         })
+    }
+
+    /// Also keeps the programs of the next build, in `directory`. The library is then current only as long as they are.
+    pub fn with_programs(self, directory: &Path) -> KeptLibrary {
+        KeptLibrary {
+            programs: Some(directory.to_owned()),
+            ..self
+        }
     }
 
     /// Whether it was built with the headers of another minor release than the installed one.
@@ -82,21 +97,38 @@ impl KeptLibrary {
         let Some(built) = files.find(|file| file.file_name() == self.path.file_name()) else {
             return Ok(());
         };
-        let note = BuildNote {
+        let mut note = BuildNote {
             server: self.server,
             compiler: self.compiler,
             began,
             inputs: inputs(built, &artifacts)?,
         };
-        let new = self.path.with_extension("new");
-        fs::create_dir_all(new.parent().context("the library's directory")?)?;
-        fs::copy(built, &new).with_context(|| format!("copy {}", built.display()))?;
-        fs::rename(new, &self.path)?;
+        keep(built, &self.path)?;
+        if let Some(directory) = &self.programs {
+            for program in artifacts
+                .iter()
+                .filter_map(|artifact| artifact.executable.as_ref())
+            {
+                note.inputs.extend(inputs(program, &artifacts)?);
+                keep(
+                    program,
+                    &directory.join(program.file_name().context("a program's name")?),
+                )?;
+            }
+        }
         Ok(fs::write(
             self.path.with_extension("json"),
             serde_json::to_vec(&note)?,
         )?)
     }
+}
+
+/// Replaces `kept` with a copy of `built`, atomically.
+fn keep(built: &Path, kept: &Path) -> Result<()> {
+    let new = kept.with_extension("new");
+    fs::create_dir_all(new.parent().context("the directory of a built file")?)?;
+    fs::copy(built, &new).with_context(|| format!("copy {}", built.display()))?;
+    Ok(fs::rename(new, kept)?)
 }
 
 /// Whether a file, or a directory with all its content, was last changed before `time`.
@@ -133,6 +165,41 @@ fn prerequisites(rule: &str) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_library_that_is_kept_with_programs_is_outdated_by_their_sources() {
+        let [sources, output, kept] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let write_source = |name, seconds| {
+            let file = fs::File::create(sources.path().join(name)).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(seconds))
+                .unwrap();
+        };
+        let mut cargo = Command::new("printf");
+        cargo.arg("%s\n");
+        for (name, is_program) in [("lib.so", false), ("program", true)] {
+            let built = output.path().join(name);
+            write_source(name, 0);
+            fs::write(&built, name).unwrap();
+            fs::write(
+                built.with_extension("d"),
+                format!("{name}: {}", sources.path().join(name).display()),
+            )
+            .unwrap();
+            let executable = is_program.then_some(&built);
+            let artifact =
+                serde_json::json!({"manifest_path": "/", "filenames": [built], "executable": executable});
+            cargo.arg(artifact.to_string());
+        }
+        let library = || KeptLibrary::at(kept.path().join("lib.so"), &Binaries::locate()).unwrap();
+        library()
+            .with_programs(kept.path())
+            .build_with(&mut cargo)
+            .unwrap();
+        assert_eq!(fs::read(kept.path().join("program")).unwrap(), b"program");
+        assert!(library().is_current());
+        write_source("program", u32::MAX.into());
+        assert!(!library().is_current());
+    }
 
     #[test]
     fn paths_in_a_rule_may_contain_spaces() {

@@ -6,6 +6,7 @@ mod extension;
 mod extension_packages;
 mod kept_library;
 mod packages;
+mod pgo;
 mod postgres_source;
 mod repository;
 mod seaweedfs;
@@ -16,7 +17,7 @@ use anyhow::Result;
 use deployment::{Binaries, distribution_major};
 use types::PgMajor;
 
-pub use build::{build, build_with_tests, cargo};
+pub use build::{build, build_driver, cargo};
 pub use extension::{install_extension, sql_files};
 pub use extension_packages::install_extension_packages;
 pub use packages::{install_packages, install_tools};
@@ -51,7 +52,7 @@ pub fn prepare_workspace() -> Result<()> {
 /// The failure of any of these steps.
 pub fn prepare_postgres(major: PgMajor) -> Result<Binaries> {
     let binaries = install_postgres(major)?;
-    build_with_tests(&binaries, &[])?;
+    build::build_with_tests(&binaries)?;
     install_extension(&binaries)?;
     Ok(binaries)
 }
