@@ -208,7 +208,7 @@ pub struct HotLog {
     pub(super) holds: Mutex<Vec<Weak<Lsn>>>,
     /// Held while the last file is written or closed. Locked before the queue and the contents.
     last_file: Mutex<Preallocation>,
-    /// Whether a trimmed file waits to become the next one. Held while it does, and locked last.
+    /// Whether a trimmed file waits to become the next one. Held while that file is reused or removed, and locked last.
     pub(super) has_recycled: Mutex<bool>,
     observer: OnceLock<Weak<dyn LogObserver>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
