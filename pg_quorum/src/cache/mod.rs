@@ -44,6 +44,7 @@ mod stamps;
 mod surroundings;
 mod table;
 mod tablespaces;
+mod writeback;
 
 use std::ops::Range;
 
@@ -59,6 +60,7 @@ pub use stamps::Stamp;
 pub use surroundings::{Ended, Running, Surroundings, Tick};
 pub use table::{ChunkHold, ChunkTable, Header, Parts, SeenChunk, Usage, has_hold, release_at_exit};
 pub use tablespaces::TablespaceSet;
+pub use writeback::WritebackPace;
 
 /// Blocks per chunk: 1 MiB of pages.
 pub const BLOCKS_PER_CHUNK: u32 = 128;

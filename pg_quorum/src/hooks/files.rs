@@ -6,7 +6,7 @@
 //!   ([`super::wakeup`]).
 //! - `fdatasync` of a WAL segment comes from `issue_xlog_fsync`. It does nothing, because the local log is a cache.
 //!   Once the link worker has exited, it ships the log.
-//! - `fsync` does nothing in `mdimmedsync`, because a relation's file is a cache. All other calls are real.
+//! - `fsync` does nothing in `mdimmedsync` and `XLogWrite`, because those files are caches. All other calls are real.
 //! - `open` remembers which descriptors are WAL segments, and notices the end of a prepared transaction and of a
 //!   checkpoint.
 //! - `pread` of a WAL segment by a process that passes WAL on (a walsender, logical decoding) returns nothing at or
@@ -174,10 +174,14 @@ unsafe extern "C-unwind" fn fdatasync(fd: c_int) -> c_int {
 /// Skips the sync in `mdimmedsync` (`md.c` 15.18), for which every index build would wait. Debian's server calls that
 /// function directly, not through the storage manager's table. Also skips the sync of a replica's `pg_control`, which
 /// recovery updates whenever a changed page leaves the buffers (`UpdateMinRecoveryPoint`, `xlog.c` 15.18): each start makes
-/// a new one.
+/// a new one. And it skips the four syncs of a WAL segment that `XLogWrite` creates (`XLogFileInitInternal`, `durable_rename`), for
+/// which all commits would wait.
 unsafe extern "C-unwind" fn fsync(fd: c_int) -> c_int {
     let is_replica = || shared::try_state().is_some_and(SharedState::is_replica);
-    if wait_event::is_in_immediate_sync() || wait_event::is_in_control_file_sync() && is_replica() {
+    if wait_event::is_in_immediate_sync()
+        || wal::holds_write_lock()
+        || wait_event::is_in_control_file_sync() && is_replica()
+    {
         return 0;
     }
     // SAFETY: the caller's argument.

@@ -295,14 +295,17 @@ pub fn advise_absent(target: Target, blocks: Range<u32>) -> usize {
     absent
 }
 
-/// Does nothing: write-back spreads the cost of a sync, and the md files are never synced.
+/// Has the kernel begin to write the blocks, as far as [`crate::cache::WritebackPace`] admits them.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn writeback(
-    _reln: SMgrRelation,
-    _number: ForkNumber::Type,
-    _block: BlockNumber,
-    _nblocks: BlockNumber,
+    reln: SMgrRelation,
+    number: ForkNumber::Type,
+    block: BlockNumber,
+    nblocks: BlockNumber,
 ) {
+    let admitted = cache_files::admit_writeback(nblocks);
+    // SAFETY: the arguments that smgr.c passed, or fewer blocks; an ERROR becomes an unwinding panic here.
+    unsafe { guarded(|| md::mdwriteback(reln, number, block, admitted)) }
 }
 
 /// Does nothing: the callers (index builds, `RelationCopyStorage`) have logged the pages, so the log makes them

@@ -1,5 +1,6 @@
 //! The files and limits of the local page cache: applies the decisions of `crate::cache` to the md files.
 
+use std::cell::RefCell;
 use std::fs::OpenOptions;
 use std::io;
 use std::ops::Range;
@@ -7,6 +8,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 
 use pgdata::Layout;
 use pgrx::pg_sys::{self, ForkNumber};
@@ -16,7 +18,7 @@ use super::disks::{self, Device, Disk};
 use super::md::BLOCKS_PER_SEGMENT;
 use super::presence_file::table;
 use super::{clock, config, server, transactions, wal};
-use crate::cache::{self, ChunkKey, Ended, Running, Surroundings, TablespaceSet, Tick, Usage};
+use crate::cache::{self, ChunkKey, Ended, Running, Surroundings, TablespaceSet, Tick, Usage, WritebackPace};
 use crate::{settings, shared};
 
 /// The transactions and backends that are running now. A page that is written now may have to stay until they have
@@ -115,6 +117,15 @@ pub fn is_worth_keeping(spc: u32) -> bool {
 pub fn is_full(spc: u32) -> bool {
     let (cached, limit) = table().filling(spc);
     cached >= limit || table().cached_pages() >= size_limit()
+}
+
+/// Returns how many of `pages` that this process has written it should send to the disk now.
+pub fn admit_writeback(pages: u32) -> u32 {
+    thread_local! {
+        static PACE: RefCell<WritebackPace> = RefCell::default();
+    }
+    let dropped = shared::state().counters.pages_dropped.load(Ordering::Relaxed);
+    PACE.with_borrow_mut(|pace| pace.admit(pages, dropped, clock::tick()))
 }
 
 /// Makes room for a write of `bytes` that has found its disk full. Returns false if there is nothing to drop there.

@@ -24,6 +24,12 @@ unsafe extern "C-unwind" {
         page: *const c_void,
         skip_fsync: bool,
     );
+    pub fn mdwriteback(
+        reln: SMgrRelation,
+        number: ForkNumber::Type,
+        block: BlockNumber,
+        nblocks: BlockNumber,
+    );
     pub fn mdnblocks(reln: SMgrRelation, number: ForkNumber::Type) -> BlockNumber;
     pub fn mdtruncate(
         reln: SMgrRelation,

@@ -11,6 +11,9 @@ use crate::shared::{self, LogWait};
 /// How often a wait processes all interrupts of its session.
 const INTERRUPT_PERIOD: Duration = Duration::from_millis(500);
 
+/// The index of `WALWriteLock` in the main array (`lwlocknames.txt` 15.18, `lwlocklist.h` 17.12 and 18.6).
+const WAL_WRITE_LOCK: usize = 8;
+
 /// The end of the last record that has been or is being inserted. Takes no lock, because every written page needs it.
 pub fn inserted_end() -> Lsn {
     config::wal_layout().end_of_usable_bytes(wal_buffers::reserved_bytes())
@@ -34,6 +37,12 @@ pub fn check_inserted_end() {
 pub fn bytes_of_this_process() -> u64 {
     // SAFETY: a plain counter of this process.
     unsafe { (&raw const pg_sys::pgWalUsage.wal_bytes).read_volatile() }
+}
+
+/// Whether this process holds the lock for writing WAL.
+pub fn holds_write_lock() -> bool {
+    // SAFETY: the function only compares the address with those in a list of this process. A lock is the start of its element.
+    unsafe { pg_sys::LWLockHeldByMe(pg_sys::MainLWLockArray.wrapping_add(WAL_WRITE_LOCK).cast()) }
 }
 
 /// The end of this process's last commit record.

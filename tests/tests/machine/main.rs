@@ -13,3 +13,4 @@ mod full_server_disk;
 mod lost_writes;
 mod node_disks;
 mod stops;
+mod writeback;
