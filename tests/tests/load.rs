@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use pg_quorum_tests::cluster::{Cluster, parse_lsn};
-use pg_quorum_tests::{sql, wait_for};
+use pg_quorum_tests::{c_library, sql, wait_for};
 use postgres::Client;
 use postgres::error::SqlState;
 
@@ -73,6 +73,81 @@ fn whoever_writes_much_waits_for_the_quorum_and_can_be_cancelled() {
     [0, 2, 4].into_iter().for_each(|index| cluster.resume_node(index));
     sql::execute(&mut observer, "INSERT INTO empty VALUES (1, 'a row')");
     assert_eq!(sql::value(&mut observer, "SELECT count(*) FROM empty"), "1");
+}
+
+/// Pauses three nodes, and fills the queue with the records of a transaction that stays open.
+fn fill_the_queue(cluster: &Cluster) {
+    [0, 2, 4].into_iter().for_each(|index| cluster.pause_node(index));
+    let load = "SET statement_timeout = '2s'; \
+                SELECT count(pg_logical_emit_message(true, '', repeat('x', 500))) FROM generate_series(1, 100000)";
+    let error = cluster
+        .connect()
+        .batch_execute(load)
+        .expect_err("the load is held back");
+    assert_eq!(error.code(), Some(&SqlState::QUERY_CANCELED), "{error}");
+}
+
+#[test]
+fn a_session_is_not_held_back_for_what_it_has_committed() {
+    let cluster = Cluster::start("load-small-session");
+    let mut session = cluster.connect();
+    sql::execute(&mut session, "CREATE TABLE events (text text)");
+    let insert = "INSERT INTO events VALUES (repeat('x', 1000))";
+    (0..100).for_each(|_| sql::execute(&mut session, insert));
+    sql::execute(&mut session, "SET statement_timeout = '10s'; BEGIN");
+    sql::execute(&mut session, insert);
+    fill_the_queue(&cluster);
+    sql::execute(&mut session, insert);
+    assert_eq!(sql::value(&mut session, "SELECT count(*) FROM events"), "102");
+    [0, 2, 4].into_iter().for_each(|index| cluster.resume_node(index));
+}
+
+#[test]
+fn a_load_is_not_held_back_while_it_keeps_others_from_extending_its_table() {
+    let cluster = Cluster::start("load-extension-lock");
+    let function = "write_while_extending(regclass, int) RETURNS void";
+    c_library::install(&cluster, "extension_lock", &[function]);
+    let mut session = cluster.connect();
+    sql::execute(&mut session, "CREATE TABLE loaded (id int)");
+    let pid = sql::value(&mut session, "SELECT pg_backend_pid()");
+    sql::execute(&mut session, "BEGIN; SELECT write_while_extending('loaded', 1)");
+    let mut observer = cluster.connect();
+    let extension_locks = "SELECT count(*) FROM pg_locks WHERE locktype = 'extend'";
+    let is_held = format!("SELECT wait_event = 'SyncRep' FROM pg_stat_activity WHERE pid = {pid}");
+    fill_the_queue(&cluster);
+    let load = std::thread::spawn(move || {
+        sql::execute(&mut session, "SELECT write_while_extending('loaded', 200000)");
+        sql::execute(&mut session, "INSERT INTO loaded VALUES (1); COMMIT");
+    });
+    wait_for("the load waits", Duration::from_secs(60), || {
+        sql::value(&mut observer, &format!("SELECT coalesce(({is_held}), false)")) == "t"
+    });
+    assert_eq!(sql::value(&mut observer, extension_locks), "0");
+    [0, 2, 4].into_iter().for_each(|index| cluster.resume_node(index));
+    load.join().expect("the load");
+}
+
+/// Such commits would hide how late the others are.
+#[test]
+fn asynchronous_commits_do_not_count_as_waits() {
+    let cluster = Cluster::start("load-asynchronous");
+    let mut session = cluster.connect();
+    sql::execute(
+        &mut session,
+        "CREATE EXTENSION pg_quorum; CREATE TABLE events (id int)",
+    );
+    let mut waits_for_commits = |level: &str| {
+        let waits = |session: &mut Client| -> u64 {
+            let waits = sql::value(session, "SELECT commit_waits FROM quorum.stat");
+            waits.parse().expect("a number")
+        };
+        sql::execute(&mut session, &format!("SET synchronous_commit = {level}"));
+        let before = waits(&mut session);
+        (0..40).for_each(|_| sql::execute(&mut session, "INSERT INTO events VALUES (1)"));
+        waits(&mut session) - before
+    };
+    assert!(waits_for_commits("on") >= 40);
+    assert!(waits_for_commits("off") < 20);
 }
 
 #[test]

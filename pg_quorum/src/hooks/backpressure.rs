@@ -23,11 +23,10 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
 use pgrx::{pg_guard, pg_sys};
 
 use crate::link::{bulk_pace, log_limits};
-use crate::pg::{interrupts, report, session_signal, version, wal};
+use crate::pg::{interrupts, locks, report, session_signal, version, wal};
 use crate::shared;
 
-/// Bytes of WAL that a session may write between two checks, so that sessions that write little are hardly ever held
-/// back.
+/// Bytes of WAL that a session may write between two checks, so that sessions that write little are not held back.
 const UNCHECKED_BYTES: u64 = 64 << 10;
 
 /// The memory context that `HandleParallelMessages` resets. Created in the postmaster and inherited by its children.
@@ -118,15 +117,22 @@ fn request_check() {
 unsafe extern "C-unwind" fn at_interrupt(_argument: *mut c_void) {
     if let Some(shared) = shared::try_state()
         && has_written_much()
+        // Other sessions that insert into the relation would wait, too. The next page that is added requests another check.
+        && !locks::holds_extension_lock()
     {
         IS_HELD.store(true, Ordering::Relaxed);
         log_limits::wait_at_interrupt(shared, goes_on_without_quorum());
         bulk_pace::rest(shared, unchecked_bytes());
         if !interrupts::is_pending() {
-            CHECKED_BYTES.store(wal::bytes_of_this_process(), Ordering::Relaxed);
+            pass_check();
         }
         IS_HELD.store(false, Ordering::Relaxed);
     }
+}
+
+/// Counts this process's WAL anew. Also called after a commit that has waited, because that has left nothing in the queue.
+pub fn pass_check() {
+    CHECKED_BYTES.store(wal::bytes_of_this_process(), Ordering::Relaxed);
 }
 
 /// Whether this process has written enough for another check, and is not already being held back.

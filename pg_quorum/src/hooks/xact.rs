@@ -24,7 +24,7 @@ use std::time::Instant;
 use pgrx::pg_guard;
 use pgrx::pg_sys::{self, SyncCommitLevel, XactEvent};
 
-use super::{databases, sorted_builds};
+use super::{backpressure, databases, sorted_builds};
 use crate::link::bulk_pace;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
@@ -124,7 +124,10 @@ unsafe extern "C-unwind" fn at_transaction_event(event: XactEvent::Type, _argume
         XactEvent::XACT_EVENT_PRE_PREPARE => expect_end(TWO_PHASE),
         XactEvent::XACT_EVENT_COMMIT | XactEvent::XACT_EVENT_PREPARE => {
             wait_if_window_was_missed();
-            count_wait();
+            if is_about_to_wait() {
+                count_wait();
+                backpressure::pass_check();
+            }
             close_window();
             bulk_pace::end_transaction();
             reads::end_transaction();

@@ -20,6 +20,7 @@ pub mod layouts;
 pub mod left_buffers;
 pub mod light_checkpoint;
 pub mod listeners;
+pub mod locks;
 pub mod md;
 pub mod md_files;
 pub mod minor_release;
