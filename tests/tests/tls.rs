@@ -1,7 +1,7 @@
 //! A server and nodes that use mutual TLS and require tokens. `quorumctl pki` makes the certificates and tokens.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use deployment::{ShutdownMode, capture};
 use pg_quorum_tests::cluster::{Cluster, Plan};
@@ -76,6 +76,32 @@ fn a_server_with_a_certificate_commits_and_reads_and_one_without_is_refused() {
     assert_eq!(sum, "10000000");
 }
 
+#[test]
+fn a_token_that_is_replaced_in_time_ends_no_stream() {
+    let mut cluster = Cluster::start("renewed-token");
+    let mut client = cluster.connect();
+    sql::execute(&mut client, "CREATE TABLE t (a int)");
+    let volume = cluster.status()[0].volume.clone().expect("a volume");
+    let lasts = Duration::from_secs(20);
+    cluster.renew_token(&volume, &format!("{}s", lasts.as_secs()));
+    let expired = Instant::now() + lasts + Duration::from_secs(1);
+    // The server uses what it has read from the file for half a second. Then the next stream begins with the short token.
+    thread::sleep(Duration::from_secs(1));
+    cluster.stop_node(0);
+    cluster.start_node(0);
+    sql::execute(&mut client, "INSERT INTO t VALUES (1)");
+    cluster.wait_until_caught_up();
+    cluster.renew_token(&volume, "1h");
+
+    thread::sleep(expired.saturating_duration_since(Instant::now()));
+    sql::execute(&mut client, "INSERT INTO t VALUES (2)");
+    cluster.wait_until_caught_up();
+    for node in &cluster.nodes {
+        let log = std::fs::read_to_string(node.log()).expect("the node's log");
+        assert!(!log.contains("has expired"), "{log}");
+    }
+}
+
 /// A token expires over a weekend: the link's streams end, commits wait, and the log says why. It is enough to replace
 /// the token file. Nothing has to be restarted, and nothing is lost.
 #[test]
@@ -88,9 +114,8 @@ fn commits_wait_when_the_servers_token_has_expired_and_go_on_with_a_new_one() {
     );
     let volume = cluster.status()[0].volume.clone().expect("a volume");
 
-    // Open streams began with the first token, which is still valid. A node that comes back is shown the new one.
     cluster.renew_token(&volume, "5s");
-    // The server uses what it has read from the file for half a second.
+    // The server uses what it has read from the file for half a second. New streams have no earlier token to fall back on.
     thread::sleep(Duration::from_secs(1));
     for index in 0..cluster.nodes.len() {
         cluster.stop_node(index);

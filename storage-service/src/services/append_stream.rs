@@ -129,7 +129,14 @@ impl AppendStream {
     }
 
     /// Handles a message, and may block on the disk. Permission to write is checked for each message, because tokens expire.
-    pub fn on_message(&mut self, message: AppendRequest) -> Outcome {
+    pub fn on_message(&mut self, mut message: AppendRequest) -> Outcome {
+        if let Some(token) = message.token.take() {
+            // A new token that is refused does not end a stream whose earlier one is still valid.
+            let renewed = self.grant.with_token(Some(&token));
+            if renewed.may(Right::Write, self.context.volume).is_ok() {
+                self.grant = renewed;
+            }
+        }
         self.grant.may(Right::Write, self.context.volume)?;
         let message = self.complete(message)?;
         self.accept(self.context.epoch, message)
@@ -226,7 +233,8 @@ impl AppendStream {
     }
 
     fn acknowledge(&mut self) -> AppendReply {
-        let ack = ack_of(&self.view.borrow_and_update());
+        // The view stays marked as changed, because `on_change` has more to check than the acknowledgement.
+        let ack = ack_of(&self.view.borrow());
         self.told = Some(ack);
         self.told_indexed = *self.indexed.borrow_and_update();
         AppendReply {

@@ -18,6 +18,7 @@ mod derived_support;
 mod derived_unchanged;
 mod derived_writeback;
 mod failovers;
+mod full_node;
 mod hot_log;
 mod idle_nodes;
 mod keepalive;

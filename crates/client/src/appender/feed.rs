@@ -22,40 +22,57 @@ pub(super) struct Feed {
     session: u64,
     /// Elapses no later than the next message is due. It is never postponed before it has elapsed, which would cost more.
     timer: Pin<Box<Sleep>>,
-    token: Option<String>,
+    /// The last token that was sent.
+    token: Option<Arc<str>>,
     has_greeted: bool,
     /// The unsent remainder of records that are larger than a message.
     rest: Bytes,
+    /// Whether records have been read from the source since [`Feed::give_way`].
+    has_read: bool,
 }
 
 impl Feed {
     /// Begins a new stream on the link's lane.
-    pub fn open(shared: Arc<Shared>, link: Arc<Link>, token: Option<String>) -> Feed {
+    pub fn open(shared: Arc<Shared>, link: Arc<Link>) -> Feed {
         let session = link.lane.lock().open();
         Feed {
             timer: Box::pin(tokio::time::sleep(shared.limits.heartbeat)),
             shared,
             link,
             session,
-            token,
+            token: None,
             has_greeted: false,
             rest: Bytes::new(),
+            has_read: false,
+        }
+    }
+
+    /// Lets the thread's other work go first after a read from the source, so that commits do not wait while a segment catches up.
+    pub async fn give_way(&mut self) {
+        if std::mem::take(&mut self.has_read) {
+            tokio::task::yield_now().await;
         }
     }
 
     /// Returns the first message, which identifies the writer. The reply contains the segment's SCL.
-    fn greeting(&self) -> v1::AppendRequest {
+    fn greeting(&mut self) -> v1::AppendRequest {
         v1::AppendRequest {
             context: Some(self.link.context.into()),
-            token: self.token.clone(),
             ..self.message_without_records(Lsn::INVALID)
         }
     }
 
-    fn message_without_records(&self, at: Lsn) -> v1::AppendRequest {
+    /// Returns the token if this stream has not sent it yet. So a stream outlasts the token with which it began.
+    fn new_token(&mut self) -> Option<String> {
+        let current = self.shared.transport.token.as_ref()?.token().ok()?;
+        let previous = self.token.replace(Arc::clone(&current));
+        (previous.as_ref() != Some(&current)).then(|| current.to_string())
+    }
+
+    fn message_without_records(&mut self, at: Lsn) -> v1::AppendRequest {
         v1::AppendRequest {
             context: None,
-            token: None,
+            token: self.new_token(),
             previous_end_lsn: at.0,
             end_lsn: at.0,
             records: Bytes::new(),
@@ -91,14 +108,15 @@ impl Feed {
     }
 
     /// Returns the next records after `after`, or `None` if everything has been sent.
-    fn next_batch(&self, after: Lsn) -> Result<Option<WalBatch>, WalSourceError> {
-        let max_bytes = self.shared.limits.message_bytes;
+    fn next_batch(&mut self, after: Lsn, max_bytes: usize) -> Result<Option<WalBatch>, WalSourceError> {
         let next = self.shared.window.lock().next(after, max_bytes);
         match next {
             Next::Nothing => Ok(None),
             Next::Batch(batch) => Ok(Some(batch)),
             Next::Source { until } => {
+                let max_bytes = max_bytes.min(self.shared.limits.pipelined_bytes);
                 let batch = self.shared.source.read(after, until, max_bytes)?;
+                self.has_read = true;
                 assert!(
                     batch.previous_end == after && batch.end > after && batch.end <= until,
                     "requested WAL from {after} to {until}, but the source returned {} to {}",
@@ -136,7 +154,7 @@ impl Stream for Feed {
         let waiting_bytes = shared.window.lock().end().bytes_since(lane.sent);
         let hedge_at = lane.hedge_at(shared.hedge.lock().due_at(&shared.limits), now);
         if lane.may_send(waiting_bytes, &shared.limits, now) {
-            match feed.next_batch(lane.sent) {
+            match feed.next_batch(lane.sent, lane.batch_bytes(&shared.limits)) {
                 Ok(None) => lane.on_source(),
                 Ok(Some(batch)) => {
                     lane.on_source();

@@ -70,6 +70,8 @@ pub(super) struct Lane {
     pub session: u64,
     /// The segment has reported its SCL on the current stream, so records may be sent.
     pub is_greeted: bool,
+    /// The segment has refused records for lack of space, and has taken none since. Each stream then tries one small message.
+    pub is_full: bool,
     /// End of what was appended.
     appended: Lsn,
     /// Since when the segment has lacked WAL and made none durable.
@@ -108,6 +110,7 @@ impl Lane {
             message: String::new(),
             session: 0,
             is_greeted: false,
+            is_full: false,
             appended: Lsn::INVALID,
             lacks_since: None,
             sent: Lsn::INVALID,
@@ -197,12 +200,20 @@ impl Lane {
 
     /// Whether another batch may be sent while `waiting_bytes` of log are waiting.
     pub fn may_send(&self, waiting_bytes: u64, limits: &AppendLimits, now: Instant) -> bool {
-        let most = match waiting_bytes >= limits.pipelined_bytes as u64 {
+        let most = match waiting_bytes >= limits.pipelined_bytes as u64 && !self.is_full {
             true => limits.messages_in_flight,
             false if self.deferred_until > Some(now) => 0,
             false => 1,
         };
         self.is_greeted && self.in_flight.len() < most && self.in_flight_bytes < limits.bytes_in_flight
+    }
+
+    /// Returns the size of the next batch, which only a single record or appended batch exceeds.
+    pub fn batch_bytes(&self, limits: &AppendLimits) -> usize {
+        match self.is_full {
+            true => limits.pipelined_bytes,
+            false => limits.message_bytes,
+        }
     }
 
     /// Returns the time of the last reply, or of the oldest unacknowledged message if that is later.
@@ -249,6 +260,7 @@ impl Lane {
         let has_all = scl >= self.appended;
         let has_moved = scl > self.scl;
         self.scl = scl;
+        self.is_full &= !(has_moved && self.is_greeted);
         if has_all {
             self.lacks_since = None;
         } else if has_moved {

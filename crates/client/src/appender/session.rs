@@ -105,16 +105,18 @@ impl Session {
 
     /// Runs one stream from its first message to its end.
     async fn stream(&self) -> End {
-        let (connection, token) = match self.connect().await {
-            Ok(connected) => connected,
+        let connection = match self.connect().await {
+            Ok(connection) => connection,
             Err(error) => return End::failed(&error, false),
         };
         let (source, mut sink) = tokio::io::split(connection);
-        let mut feed = Feed::open(self.shared.clone(), self.link.clone(), token);
+        let mut feed = Feed::open(self.shared.clone(), self.link.clone());
         let sending = async {
             while let Some(message) = feed.next().await
                 && write_frame(&mut sink, &message).await.is_ok()
-            {}
+            {
+                feed.give_way().await;
+            }
             // The replies show why the stream has ended.
             let _ = sink.shutdown().await;
             std::future::pending().await
@@ -128,18 +130,17 @@ impl Session {
         }
     }
 
-    /// Returns a new connection, and the token to send on it.
-    async fn connect(&self) -> Result<(Connection, Option<String>), CallError> {
+    /// Returns a new connection, unless the token to send on it is missing.
+    async fn connect(&self) -> Result<Connection, CallError> {
         let transport = &self.shared.transport;
         let token = transport.token.as_ref().map(TokenFile::token).transpose();
-        let token = token.map_err(|error| CallError::NotAllowed(error.to_string()))?;
+        token.map_err(|error| CallError::NotAllowed(error.to_string()))?;
         let address = self.link.node().address;
         let connecting = tls::connect(&address, transport.tls.as_ref());
-        let connection = tokio::time::timeout(transport.timeouts.connect, connecting)
+        tokio::time::timeout(transport.timeouts.connect, connecting)
             .await
             .unwrap_or_else(|elapsed| Err(elapsed.into()))
-            .map_err(|error| CallError::Unreachable(error.to_string()))?;
-        Ok((connection, token.map(|token| token.to_string())))
+            .map_err(|error| CallError::Unreachable(error.to_string()))
     }
 
     async fn receive(&self, mut replies: FrameReader<ReadHalf<Connection>>) -> End {
@@ -235,6 +236,7 @@ impl Session {
     }
 
     fn refused(&self, refused: &Refused) -> End {
+        self.link.lane.lock().is_full = refused.reason == Refusal::NoSpace;
         match refused.reason {
             Refusal::LowerEpoch => self.later_epoch(refused.promised, refused.owner.clone()),
             Refusal::NotStarted => End::NotStarted,
