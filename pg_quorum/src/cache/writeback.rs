@@ -2,7 +2,7 @@
 //!
 //! Left to itself, the kernel writes half a minute of dirty pages at once, and whatever else uses that disk waits: reads from
 //! the cache, and the logs of nodes on the same machine. PostgreSQL avoids that by asking for write-back in small pieces
-//! (`bgwriter_flush_after`, `checkpoint_flush_after`). The cache is never synced, so it follows only while that is cheap.
+//! (`bgwriter_flush_after`, `checkpoint_flush_after`). No session waits for a sync of the cache, so it follows only while that is cheap.
 
 use super::surroundings::Tick;
 
@@ -18,19 +18,12 @@ const PAUSE_AFTER_DROP: u32 = 60 * Tick::PER_SECOND;
 pub struct WritebackPace {
     /// When the present period began, and its pages.
     period: Option<(Tick, u32)>,
-    pages_dropped: u64,
-    /// When `pages_dropped` was seen to change.
-    dropped_at: Option<Tick>,
 }
 
 impl WritebackPace {
-    /// Returns how many of `pages` to write back now. `pages_dropped` counts what the cache has dropped since its start.
-    pub fn admit(&mut self, pages: u32, pages_dropped: u64, now: Tick) -> u32 {
-        if std::mem::replace(&mut self.pages_dropped, pages_dropped) != pages_dropped {
-            self.dropped_at = Some(now);
-        }
-        self.dropped_at.take_if(|at| now.since(*at) >= PAUSE_AFTER_DROP);
-        if self.dropped_at.is_some() {
+    /// Returns how many of `pages` to write back now. `last_drop` is when the cache last dropped pages.
+    pub fn admit(&mut self, pages: u32, last_drop: Option<Tick>, now: Tick) -> u32 {
+        if last_drop.is_some_and(|at| now.since(at) < PAUSE_AFTER_DROP) {
             return 0;
         }
         self.period.take_if(|(began, _)| now.since(*began) >= PERIOD);
@@ -48,18 +41,16 @@ mod tests {
     #[test]
     fn a_process_that_writes_fast_leaves_the_rest_to_the_kernel() {
         let mut pace = WritebackPace::default();
-        assert_eq!(pace.admit(MOST_PAGES - 1, 0, Tick(5)), MOST_PAGES - 1);
-        assert_eq!(pace.admit(8, 0, Tick(6)), 1);
-        assert_eq!(pace.admit(8, 0, Tick(4 + PERIOD)), 0);
-        assert_eq!(pace.admit(8, 0, Tick(5 + PERIOD)), 8);
+        assert_eq!(pace.admit(MOST_PAGES - 1, None, Tick(5)), MOST_PAGES - 1);
+        assert_eq!(pace.admit(8, None, Tick(6)), 1);
+        assert_eq!(pace.admit(8, None, Tick(4 + PERIOD)), 0);
+        assert_eq!(pace.admit(8, None, Tick(5 + PERIOD)), 8);
     }
 
     #[test]
     fn nothing_is_written_back_while_the_cache_drops_pages() {
         let mut pace = WritebackPace::default();
-        assert_eq!(pace.admit(8, 128, Tick(0)), 0);
-        assert_eq!(pace.admit(8, 256, Tick(100)), 0);
-        assert_eq!(pace.admit(8, 256, Tick(99 + PAUSE_AFTER_DROP)), 0);
-        assert_eq!(pace.admit(8, 256, Tick(100 + PAUSE_AFTER_DROP)), 8);
+        assert_eq!(pace.admit(8, Some(Tick(100)), Tick(99 + PAUSE_AFTER_DROP)), 0);
+        assert_eq!(pace.admit(8, Some(Tick(100)), Tick(100 + PAUSE_AFTER_DROP)), 8);
     }
 }

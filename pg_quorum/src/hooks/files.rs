@@ -6,7 +6,7 @@
 //!   ([`super::wakeup`]).
 //! - `fdatasync` of a WAL segment comes from `issue_xlog_fsync`. It does nothing, because the local log is a cache.
 //!   Once the link worker has exited, it ships the log.
-//! - `fsync` does nothing in `mdimmedsync` and `XLogWrite`, because those files are caches. All other calls are real.
+//! - `fsync` does nothing in `mdimmedsync` and `XLogWrite`, because those files are caches, and for a replica's `pg_control`.
 //! - `open` remembers which descriptors are WAL segments, and notices the end of a prepared transaction and of a
 //!   checkpoint.
 //! - `pread` of a WAL segment by a process that passes WAL on (a walsender, logical decoding) returns nothing at or

@@ -124,8 +124,9 @@ pub fn admit_writeback(pages: u32) -> u32 {
     thread_local! {
         static PACE: RefCell<WritebackPace> = RefCell::default();
     }
-    let dropped = shared::state().counters.pages_dropped.load(Ordering::Relaxed);
-    PACE.with_borrow_mut(|pace| pace.admit(pages, dropped, clock::tick()))
+    let tick = shared::state().counters.last_drop_tick.load(Ordering::Relaxed);
+    let last_drop = (tick != 0).then_some(Tick(tick as u32));
+    PACE.with_borrow_mut(|pace| pace.admit(pages, last_drop, clock::tick()))
 }
 
 /// Makes room for a write of `bytes` that has found its disk full. Returns false if there is nothing to drop there.
@@ -190,7 +191,13 @@ pub fn usage() -> Usage {
 }
 
 fn count_dropped(pages: u64) {
-    shared::add(&shared::state().counters.pages_dropped, pages);
+    if pages > 0 {
+        let counters = &shared::state().counters;
+        shared::add(&counters.pages_dropped, pages);
+        counters
+            .last_drop_tick
+            .store(clock::tick().0.into(), Ordering::Relaxed);
+    }
 }
 
 fn size_limit() -> u64 {

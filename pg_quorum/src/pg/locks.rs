@@ -6,8 +6,8 @@ use pgrx::pg_sys::{self, LWLockMode, LockTagType, PROCLOCK};
 
 use super::version::ListLink;
 
-/// Whether this process holds the lock for extending some relation. The server itself tracks that only in builds with assertions.
-/// The caller must hold no lightweight lock.
+/// Whether this process holds the lock for extending some relation, or awaits it and so may get it at any moment. The server itself
+/// tracks that only in builds with assertions. The caller must hold no lightweight lock.
 pub fn holds_extension_lock() -> bool {
     // SAFETY: the caller holds no lock of a partition.
     (0..pg_sys::NUM_LOCK_PARTITIONS as usize).any(|partition| unsafe { holds_extension_lock_in(partition) })
@@ -39,7 +39,7 @@ unsafe fn holds_extension_lock_in(partition: usize) -> bool {
             })
             .any(|held| {
                 let kind = u32::from((*held.tag.myLock).tag.locktag_type);
-                held.holdMask != 0 && kind == LockTagType::LOCKTAG_RELATION_EXTEND
+                kind == LockTagType::LOCKTAG_RELATION_EXTEND
             });
         pg_sys::LWLockRelease(lock);
         holds

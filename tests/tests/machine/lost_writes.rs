@@ -22,6 +22,8 @@ fn cluster_on_disk(name: &str, settings: &Settings) -> (Cluster, LoopDisk) {
     let plan = Plan {
         settings: eviction::few_buffers()
             .with("checkpoint_timeout", "1h")
+            .with("checkpoint_flush_after", 0)
+            .with("bgwriter_flush_after", 0)
             .and(settings),
         ..Plan::default()
     };

@@ -16,6 +16,9 @@ use super::lane::LaneState;
 use super::window::Next;
 use super::{Link, Shared, WalBatch, WalSourceError};
 
+/// How much to read from the source at a time. Commits wait meanwhile.
+const SOURCE_READ_BYTES: usize = 256 << 10;
+
 pub(super) struct Feed {
     shared: Arc<Shared>,
     link: Arc<Link>,
@@ -114,7 +117,7 @@ impl Feed {
             Next::Nothing => Ok(None),
             Next::Batch(batch) => Ok(Some(batch)),
             Next::Source { until } => {
-                let max_bytes = max_bytes.min(self.shared.limits.pipelined_bytes);
+                let max_bytes = max_bytes.min(SOURCE_READ_BYTES);
                 let batch = self.shared.source.read(after, until, max_bytes)?;
                 self.has_read = true;
                 assert!(
