@@ -2,6 +2,9 @@
 //!
 //! Waking a thread costs more than most of these tasks do. All intervals therefore count from one origin, so that tasks with
 //! the same interval, or a multiple of it, share a wake-up. While a node is idle, its tasks all run at a longer interval.
+//!
+//! An active node shifts that origin by a random phase. Otherwise nodes that were started together would all sync their metadata at
+//! the same moment, and no quorum would be free for commits.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -9,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use uuid::Uuid;
 
 /// The same for all nodes of a process, because they share threads.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -35,6 +39,8 @@ impl Default for IdleSettings {
 #[derive(Clone, Debug)]
 pub struct Clock {
     idle: IdleSettings,
+    /// Less than a second.
+    phase: Duration,
     activity: Arc<Activity>,
 }
 
@@ -56,6 +62,7 @@ impl Clock {
     pub fn new(idle: IdleSettings) -> Clock {
         let clock = Clock {
             idle,
+            phase: Duration::from_millis(u64::from(Uuid::new_v4().as_fields().0 % 1000)),
             activity: Arc::default(),
         };
         clock.note_activity();
@@ -94,7 +101,11 @@ impl Clock {
                 return;
             }
         }
-        sleep(rest_of(interval, ORIGIN.elapsed())).await;
+        sleep(self.active_pause(interval, ORIGIN.elapsed())).await;
+    }
+
+    fn active_pause(&self, interval: Duration, since_origin: Duration) -> Duration {
+        rest_of(interval, since_origin + self.phase)
     }
 
     fn quiet_for(&self) -> Duration {
@@ -130,6 +141,14 @@ mod tests {
 
     fn clock(after: Duration, interval: Duration) -> Clock {
         Clock::new(IdleSettings { after, interval })
+    }
+
+    #[test]
+    fn active_nodes_do_not_wake_together() {
+        let pause = |clock: &Clock| clock.active_pause(1000 * MS, 5003 * MS);
+        let first = Clock::default();
+        assert_eq!(pause(&first.clone()), pause(&first));
+        assert!((0..5).any(|_| pause(&Clock::default()) != pause(&first)));
     }
 
     #[tokio::test]

@@ -8,13 +8,14 @@
 //!  written  [ earlier| new bytes    |00]      the earlier bytes are written again, unchanged
 //! ```
 //! Reads still go through the cache. The kernel drops its pages of the written range before and after a direct write.
+//! Read-ahead is off meanwhile, because it would fetch the old content of a recycled file, only for the next appends to drop it.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
-use rustix::fs::{AtFlags, StatxFlags};
+use rustix::fs::{Advice, AtFlags, StatxFlags};
 
 /// The largest sector for which direct writes save anything, and an alignment in memory that suits all smaller ones.
 const MOST_SECTOR_BYTES: usize = 4096;
@@ -41,10 +42,23 @@ impl DirectAppends {
     pub fn write(&mut self, cached: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         if matches!(self, DirectAppends::NotBegun) {
             *self = DirectFile::open(cached).map_or(DirectAppends::Unavailable, DirectAppends::Open);
+            self.advise(cached, Advice::Random);
         }
         match self {
             DirectAppends::Open(direct) => direct.write(cached, bytes, offset),
             _ => cached.write_all_at(bytes, offset),
+        }
+    }
+
+    /// Closes the file for direct writes, until the next one.
+    pub fn end(&mut self, cached: &File) {
+        std::mem::take(self).advise(cached, Advice::Normal);
+    }
+
+    fn advise(&self, cached: &File, advice: Advice) {
+        if matches!(self, DirectAppends::Open(_)) {
+            // Only the speed depends on it.
+            let _ = rustix::fs::fadvise(cached, 0, None, advice);
         }
     }
 
@@ -103,6 +117,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use proptest::prelude::*;
+    use rustix::fs::{Advice, fadvise};
 
     use crate::disk::{Disk, RealDisk};
 
@@ -146,6 +161,32 @@ mod tests {
                 prop_assert_eq!(&found, &expected);
             }
         }
+    }
+
+    /// Returns how many bytes this thread has read from disks.
+    fn fetched_bytes() -> usize {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        let count = counts.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+        count.unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn a_reader_of_the_appends_does_not_fetch_what_lies_beyond_them() {
+        const BYTES: usize = 2 << 20;
+        let dir = directory();
+        let path = dir.path().join("file");
+        let file = RealDisk.open(&path, true).unwrap();
+        file.write_at(&vec![1; 2 * BYTES], 0).unwrap();
+        file.sync().unwrap();
+        fadvise(std::fs::File::open(path).unwrap(), 0, None, Advice::DontNeed).unwrap();
+        let (mut piece, mut fetched) = (vec![2; 64 << 10], 0);
+        for offset in (0..BYTES as u64).step_by(piece.len()) {
+            file.append_at(&piece, offset).unwrap();
+            let before = fetched_bytes();
+            file.read_at(&mut piece, offset).unwrap();
+            fetched += fetched_bytes() - before;
+        }
+        assert!(fetched <= BYTES + BYTES / 4, "{fetched}");
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl DiskFile for RealFile {
     }
 
     fn end_appends(&self) {
-        *self.appends.lock() = DirectAppends::default();
+        self.appends.lock().end(&self.file);
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {

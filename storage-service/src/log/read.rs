@@ -13,8 +13,8 @@ use super::hot_log::HotLog;
 use super::recover::{FramePlace, LogFile, counts_until};
 use super::{LogPosition, LogRecords, RecordRun};
 
-/// The fewest bytes to read at a time. They may contain many frames.
-const LEAST_READ_BYTES: usize = 16 << 10;
+/// The fewest bytes to read at a time. They may contain many frames. The kernel does not read ahead in a file that gets direct appends.
+const LEAST_READ_BYTES: usize = 128 << 10;
 /// Number of readers that can continue where they stopped.
 const HINTS: usize = 16;
 /// Maximum bytes of records to read together.
