@@ -38,6 +38,8 @@ type Outcome = Result<Option<AppendReply>, NoAnswer>;
 pub struct AppendStream {
     open: Arc<OpenSegment>,
     grant: Grant,
+    /// The permissions of a later token that was refused. This node may not have had its key yet.
+    offered: Option<Grant>,
     view: watch::Receiver<LogView>,
     indexed: watch::Receiver<Lsn>,
     /// The context of the first message.
@@ -79,6 +81,7 @@ impl AppendStream {
             indexed: open.derived.indexed_with_room(),
             open,
             grant,
+            offered: None,
             context,
             told: None,
             told_indexed: Lsn::INVALID,
@@ -130,16 +133,24 @@ impl AppendStream {
 
     /// Handles a message, and may block on the disk. Permission to write is checked for each message, because tokens expire.
     pub fn on_message(&mut self, mut message: AppendRequest) -> Outcome {
-        if let Some(token) = message.token.take() {
-            // A new token that is refused does not end a stream whose earlier one is still valid.
-            let renewed = self.grant.with_token(Some(&token));
-            if renewed.may(Right::Write, self.context.volume).is_ok() {
-                self.grant = renewed;
-            }
-        }
+        self.renew_grant(message.token.take());
         self.grant.may(Right::Write, self.context.volume)?;
         let message = self.complete(message)?;
         self.accept(self.context.epoch, message)
+    }
+
+    /// Changes to a new token. One that is refused does not end the stream, and is tried again when the earlier one is no longer valid.
+    fn renew_grant(&mut self, token: Option<String>) {
+        let volume = self.context.volume;
+        let next = match token {
+            Some(token) => Some(self.grant.with_token(Some(&token))),
+            None => self.offered.take_if(|_| !self.grant.could_write(volume)),
+        };
+        match next {
+            Some(next) if next.may(Right::Write, volume).is_ok() => (self.grant, self.offered) = (next, None),
+            Some(refused) => self.offered = Some(refused),
+            None => {}
+        }
     }
 
     /// Reassembles large records that come in several messages. The last one becomes the message with all of the

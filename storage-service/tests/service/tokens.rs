@@ -31,12 +31,13 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 use types::{
-    AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    SegmentId, SegmentMember, VolumeId, Way,
+    AzName, Base, ClusterFacts, ComputeId, ContentItem, Epoch, History, HistoryEntry, Membership, NodeName,
+    Owner, SegmentId, SegmentMember, VolumeId, Way,
 };
 use uuid::Uuid;
 
 use crate::authority::{self, authority, tls};
+use crate::derived_support::{BASE, FACTS, control_file};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -160,21 +161,44 @@ impl Site {
         (self.context(volume), announcement).into()
     }
 
-    fn import_header(&self, volume: VolumeId) -> v1::ImportChunk {
-        let facts = ClusterFacts {
-            system_identifier: 7,
-            timeline: 1,
-            wal_segment_bytes: 16 << 20,
-            data_checksums: false,
-            pg_control_version: 1300,
-            catalog_version: 202_209_061,
-            pg_major: types::PgMajor::V15,
+    fn start_request(&self, volume: VolumeId) -> v1::StartRequest {
+        let request = StartRequest {
+            membership: Membership::first(vec![self.member()]).stamped(epoch()),
+            context: self.context(volume),
+            history: History::new(vec![HistoryEntry {
+                epoch: epoch(),
+                start_lsn: base().lsn,
+            }])
+            .expect("a history"),
+            base: base(),
         };
+        request.into()
+    }
+
+    /// Creates the volume, imports a base, and starts the epoch.
+    async fn start_epoch(&self, calls: &Calls) {
+        let volume = self.volume;
+        let assigned = calls.admin().assign_segment(self.create(volume)).await;
+        assigned.expect("a volume");
+        let promised = calls.segment().promise(self.promise(volume)).await;
+        promised.expect("a promise");
+        let content = v1::ImportChunk {
+            header: None,
+            items: vec![ContentItem::ControlFile(control_file(&facts())).into()],
+            end: Some(v1::import_chunk::End { items: 1 }),
+        };
+        let chunks = tokio_stream::iter([self.import_header(volume), content]);
+        calls.admin().import_base(chunks).await.expect("an import");
+        let started = calls.segment().start(self.start_request(volume)).await;
+        started.expect("a start");
+    }
+
+    fn import_header(&self, volume: VolumeId) -> v1::ImportChunk {
         v1::ImportChunk {
             header: Some(v1::import_chunk::Header {
                 context: Some(self.context(volume).into()),
                 base: Some(base().into()),
-                facts: Some(facts.into()),
+                facts: Some(facts().into()),
             }),
             items: Vec::new(),
             end: None,
@@ -208,16 +232,6 @@ impl Site {
 
     /// Sends each request that changes something. Returns their results.
     async fn writes(&self, calls: &Calls, volume: VolumeId) -> Vec<(&'static str, Option<Code>)> {
-        let start = StartRequest {
-            membership: Membership::first(vec![self.member()]).stamped(epoch()),
-            context: self.context(volume),
-            history: History::new(vec![HistoryEntry {
-                epoch: epoch(),
-                start_lsn: base().lsn,
-            }])
-            .expect("a history"),
-            base: base(),
-        };
         let addresses = v1::ChangeMembershipRequest {
             context: Some(self.context(volume).into()),
             membership: Some(Membership::first(vec![self.member()]).into()),
@@ -248,7 +262,7 @@ impl Site {
             ),
             (
                 "start",
-                code(calls.segment().start(v1::StartRequest::from(start)).await),
+                code(calls.segment().start(self.start_request(volume)).await),
             ),
             ("append", self.append(calls, volume).await),
             (
@@ -352,10 +366,17 @@ impl Site {
     }
 }
 
+fn facts() -> ClusterFacts {
+    ClusterFacts {
+        system_identifier: 7,
+        ..FACTS
+    }
+}
+
 fn base() -> Base {
     Base {
         id: Uuid::from_u128(3),
-        lsn: Lsn(0x100_0028),
+        lsn: BASE,
     }
 }
 
@@ -687,6 +708,43 @@ async fn a_renewed_token_and_a_new_key_count_without_a_restart() {
     let refused = probe(&config).await.expect_err("a token in the clear");
     assert_eq!(refused, ConfigError::TokenInTheClear);
     site.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_append_stream_outlasts_a_change_of_keys_whose_token_came_first() {
+    let site = Site::start().await;
+    let (pki, volume) = (site.pki(), site.volume);
+    let old = token(&pki, "old", volume, Role::Compute, HOUR);
+    let calls = site.with_token(&old);
+    site.start_epoch(&calls).await;
+    let next = site.scratch.path().join("next");
+    authority(&next);
+    let new = token(&next, "new", volume, Role::Compute, HOUR);
+
+    let connection = tls::connect(&site.node.address().to_string(), Some(&calls.tls)).await;
+    let mut frames = FrameReader::new(connection.expect("connect"));
+    let mut exchange = async |token: Option<String>| {
+        let message = v1::AppendRequest {
+            context: Some(site.context(volume).into()),
+            token,
+            ..v1::AppendRequest::default()
+        };
+        write_frame(&mut frames.source, &message).await.expect("send");
+        let reply = frames.read::<v1::AppendReply>(MAX_FRAME_BYTES).await;
+        let reply = reply.expect("receive").expect("a reply");
+        assert_eq!((reply.failure, reply.refused), (None, None));
+    };
+    exchange(Some(old)).await;
+    exchange(Some(new)).await;
+
+    std::fs::rename(next.join("token.pub"), pki.join("token.pub")).expect("rename");
+    let began = Instant::now();
+    while calls.status().await.is_none() {
+        assert!(began.elapsed() < Duration::from_secs(30));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    exchange(None).await;
+    exchange(None).await;
 }
 
 async fn ask(config: &ClientConfig) -> Result<(), CallError> {
