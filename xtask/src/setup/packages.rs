@@ -14,13 +14,16 @@ use deployment::{as_root, capture, distribution_major, run};
 use crate::report;
 
 /// The build's other packages. Bindings are generated from PostgreSQL's headers with libclang, and the server's source
-/// package, which has its regression tests, is unpacked with `dpkg-source`. Tests make network partitions with `ip`.
-const BUILD_PACKAGES: [&str; 6] = [
+/// package, which has its regression tests, is unpacked with `dpkg-source`. Tests make network partitions with `ip`,
+/// and disks that fail with `mkfs.ext4` and `mount`.
+const BUILD_PACKAGES: [&str; 8] = [
     "build-essential",
     "clang",
     "dpkg-dev",
+    "e2fsprogs",
     "iproute2",
     "libclang-dev",
+    "mount",
     "pkg-config",
 ];
 /// Debian creates a cluster on port 5432 when the server package is installed, unless a file in this directory prevents
