@@ -119,7 +119,7 @@ unsafe extern "C-unwind" fn at_interrupt(_argument: *mut c_void) {
     if let Some(shared) = shared::try_state()
         && has_written_much()
         // Other sessions that insert into the relation would wait, too. The next page that is added requests another check.
-        && !locks::holds_extension_lock()
+        && !locks::holds_or_awaits_extension_lock()
     {
         IS_HELD.store(true, Ordering::Relaxed);
         log_limits::wait_at_interrupt(shared, goes_on_without_quorum());

@@ -24,7 +24,7 @@ pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
 
 /// Called after `bytes` were written to a WAL segment. A large write does not wait for other commits to gather.
 pub fn after_wal_write(shared: &SharedState, bytes: usize) {
-    if !xact::is_about_to_wait() || bytes >= client::AppendLimits::DEFAULT.pipelined_bytes {
+    if !xact::is_ending_synchronously() || bytes >= client::AppendLimits::DEFAULT.pipelined_bytes {
         shared.wake_for_write();
     }
 }

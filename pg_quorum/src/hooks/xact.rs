@@ -124,7 +124,7 @@ unsafe extern "C-unwind" fn at_transaction_event(event: XactEvent::Type, _argume
         XactEvent::XACT_EVENT_PRE_PREPARE => expect_end(TWO_PHASE),
         XactEvent::XACT_EVENT_COMMIT | XactEvent::XACT_EVENT_PREPARE => {
             wait_if_window_was_missed();
-            if is_about_to_wait() {
+            if is_ending_synchronously() {
                 count_wait();
                 backpressure::pass_check();
             }
@@ -382,8 +382,8 @@ mod unguarded {
     }
 }
 
-/// Whether this process is ending a transaction, and waits for the quorum after its flush.
-pub fn is_about_to_wait() -> bool {
+/// Whether this process is ending a transaction with a wait for the quorum, which may be ahead or just behind it.
+pub fn is_ending_synchronously() -> bool {
     // SAFETY: a plain variable of this process.
     let level = unsafe { pg_sys::synchronous_commit };
     IN_WINDOW.load(Ordering::Relaxed) && level.cast_unsigned() != SyncCommitLevel::SYNCHRONOUS_COMMIT_OFF

@@ -124,8 +124,8 @@ pub fn admit_writeback(pages: u32) -> u32 {
     thread_local! {
         static PACE: RefCell<WritebackPace> = RefCell::default();
     }
-    let tick = shared::state().counters.last_drop_tick.load(Ordering::Relaxed);
-    let last_drop = (tick != 0).then_some(Tick(tick as u32));
+    let tick = shared::state().last_drop_tick.load(Ordering::Relaxed);
+    let last_drop = (tick != 0).then_some(Tick(tick));
     PACE.with_borrow_mut(|pace| pace.admit(pages, last_drop, clock::tick()))
 }
 
@@ -192,11 +192,9 @@ pub fn usage() -> Usage {
 
 fn count_dropped(pages: u64) {
     if pages > 0 {
-        let counters = &shared::state().counters;
-        shared::add(&counters.pages_dropped, pages);
-        counters
-            .last_drop_tick
-            .store(clock::tick().0.into(), Ordering::Relaxed);
+        let state = shared::state();
+        shared::add(&state.counters.pages_dropped, pages);
+        state.last_drop_tick.store(clock::tick().0, Ordering::Relaxed);
     }
 }
 

@@ -8,14 +8,14 @@ use super::version::ListLink;
 
 /// Whether this process holds the lock for extending some relation, or awaits it and so may get it at any moment. The server itself
 /// tracks that only in builds with assertions. The caller must hold no lightweight lock.
-pub fn holds_extension_lock() -> bool {
+pub fn holds_or_awaits_extension_lock() -> bool {
     // SAFETY: the caller holds no lock of a partition.
-    (0..pg_sys::NUM_LOCK_PARTITIONS as usize).any(|partition| unsafe { holds_extension_lock_in(partition) })
+    (0..pg_sys::NUM_LOCK_PARTITIONS as usize).any(|partition| unsafe { lists_extension_lock(partition) })
 }
 
 /// # Safety
 /// The caller must not hold the partition's lock.
-unsafe fn holds_extension_lock_in(partition: usize) -> bool {
+unsafe fn lists_extension_lock(partition: usize) -> bool {
     // SAFETY: the list is circular, its elements are PROCLOCKs linked by procLink, and the partition's lock keeps it unchanged.
     // Others add only locks on relations to it, so it may be seen as empty without the lock, as in `LockReleaseAll`.
     unsafe {
@@ -31,7 +31,7 @@ unsafe fn holds_extension_lock_in(partition: usize) -> bool {
         let lock = &raw mut (*pg_sys::MainLWLockArray.add(index)).lock;
         pg_sys::LWLockAcquire(lock, LWLockMode::LW_SHARED);
         let next = |element: &*mut ListLink| Some((**element).next).filter(|next| !is_end(*next));
-        let holds = std::iter::successors(next(&list), next)
+        let is_listed = std::iter::successors(next(&list), next)
             .map(|element| {
                 &*element
                     .byte_sub(offset_of!(PROCLOCK, procLink))
@@ -42,6 +42,6 @@ unsafe fn holds_extension_lock_in(partition: usize) -> bool {
                 kind == LockTagType::LOCKTAG_RELATION_EXTEND
             });
         pg_sys::LWLockRelease(lock);
-        holds
+        is_listed
     }
 }

@@ -96,8 +96,6 @@ pub struct Counters {
     /// Pages that the cache has dropped to stay within its limit, and those of them that were requested again.
     pub pages_dropped: AtomicU64,
     pub pages_refetched: AtomicU64,
-    /// The tick of the last drop, or zero before the first.
-    pub last_drop_tick: AtomicU64,
     /// Pages that were fetched and used but not kept, because the cache was full of chunks in use.
     pub pages_passed_by: AtomicU64,
     /// Pages that a crash has left in the cache and that were good, and those that the log has changed since.

@@ -90,6 +90,8 @@ pub struct SharedState {
     read_floor: AtomicU64,
     backends_rounds: AtomicU64,
     disk_limit_pages: AtomicU64,
+    /// The tick at which the local page cache last dropped pages, or zero.
+    pub last_drop_tick: AtomicU32,
     /// The process that makes room in the local page cache.
     pub cache_worker: WorkerLatch,
     pub free_space_worker: FreeSpaceWorker,

@@ -3,6 +3,7 @@
 
 mod attach_pause;
 mod authority;
+mod catch_up_turns;
 mod clones;
 mod cuts;
 mod database_copy;

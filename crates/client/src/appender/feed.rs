@@ -50,7 +50,7 @@ impl Feed {
         }
     }
 
-    /// Lets the thread's other work go first after a read from the source, so that commits do not wait while a segment catches up.
+    /// Lets the thread's other work go first after a read from the source, so that commits wait for one read at most.
     pub async fn give_way(&mut self) {
         if std::mem::take(&mut self.has_read) {
             tokio::task::yield_now().await;

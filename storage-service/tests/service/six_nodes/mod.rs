@@ -193,7 +193,7 @@ pub struct Writer {
 }
 
 /// The batches that a writer has written, kept so that they can be sent again.
-struct Written(Vec<WalBatch>);
+pub struct Written(pub Vec<WalBatch>);
 
 impl WalSource for Written {
     fn read(&self, after: Lsn, _until: Lsn, _max_bytes: usize) -> Result<WalBatch, WalSourceError> {
@@ -282,7 +282,7 @@ impl Writer {
     }
 }
 
-fn to_batch(previous_end: Lsn, records: &[RawRecord]) -> WalBatch {
+pub fn to_batch(previous_end: Lsn, records: &[RawRecord]) -> WalBatch {
     let bytes: Vec<u8> = records.iter().flat_map(|record| record.bytes.to_vec()).collect();
     WalBatch {
         previous_end,
