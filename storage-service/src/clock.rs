@@ -91,7 +91,8 @@ impl Clock {
         self.quiet_for() >= self.idle.after + self.idle.interval
     }
 
-    /// Sleeps until the next multiple of `interval`. While the node is idle, sleeps until that of [`IdleSettings::interval`] instead.
+    /// Sleeps until the next multiple of `interval`, shifted by the node's phase. While the node is idle, sleeps until the next
+    /// multiple of [`IdleSettings::interval`] instead.
     pub async fn tick(&self, interval: Duration) {
         // This comes before the check, so that any later activity ends the wait.
         let idleness_ended = self.activity.idleness_ended.notified();
