@@ -19,10 +19,20 @@ struct Positions {
     applied_lsn: f64,
 }
 
-/// Returns how far the slowest index is behind its log.
-pub fn lag_mb(rig: &Rig) -> Result<f64> {
-    let lags = positions(rig)?.into_iter().map(|it| it.scl - it.indexed_lsn);
-    Ok(lags.fold(0.0, f64::max) / 1e6)
+/// The log that is not pages yet. Each figure is that of the segment with the most.
+pub struct Backlog {
+    pub unindexed_mb: f64,
+    /// The index has an entry for each page that a record of this log changes.
+    pub indexed_mb: f64,
+}
+
+pub fn backlog(rig: &Rig) -> Result<Backlog> {
+    let positions = positions(rig)?;
+    let most_mb = |bytes: fn(&Positions) -> f64| positions.iter().map(bytes).fold(0.0, f64::max) / 1e6;
+    Ok(Backlog {
+        unindexed_mb: most_mb(|it| it.scl - it.indexed_lsn),
+        indexed_mb: most_mb(|it| it.indexed_lsn - it.applied_lsn),
+    })
 }
 
 /// Waits until all nodes have made pages of everything that is written.

@@ -1,4 +1,4 @@
-//! A long TPC-B at full speed, with six nodes in one process: throughput, latency, memory and lag over time.
+//! A long TPC-B at full speed, with six nodes in one process: throughput, latency, memory, index and lag over time.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use super::comparison::lineup;
 use super::figure::{Figures, Plot, quantile};
 use super::kernel::{ProcessorTicks, proc_number};
 use super::peers::{Conditions, Peer};
-use super::positions::lag_mb;
+use super::positions::backlog;
 use super::psql::{fill, latencies_ms, number, pgbench_command};
 use super::setup::Bench;
 
@@ -45,7 +45,14 @@ fn endure(bench: &Bench<'_>, peer: Peer, figures: &mut Figures) -> Result<f64> {
         ))
     };
     let (before, started) = (written()?, Instant::now());
-    let [mut throughput, mut memory, mut lag, mut tails, mut stolen] = [const { Vec::new() }; 5];
+    let [
+        mut throughput,
+        mut memory,
+        mut index,
+        mut lag,
+        mut tails,
+        mut stolen,
+    ] = [const { Vec::new() }; 6];
     let mut latencies = Vec::new();
     for _ in 0..bench.options.steady_minutes * 60 / SLICE_SECONDS {
         let ticks = ProcessorTicks::now()?;
@@ -62,7 +69,9 @@ fn endure(bench: &Bench<'_>, peer: Peer, figures: &mut Figures) -> Result<f64> {
         memory.push((at, proc_number(nodes, "status", "VmRSS:")? / 1000.0));
         // This build's tool may not speak to the baseline's nodes.
         if peer == Peer::Quorum {
-            lag.push((at, lag_mb(&rig)?));
+            let backlog = backlog(&rig)?;
+            index.push((at, backlog.indexed_mb));
+            lag.push((at, backlog.unindexed_mb));
         }
         latencies.extend(slice);
     }
@@ -76,6 +85,7 @@ fn endure(bench: &Bench<'_>, peer: Peer, figures: &mut Figures) -> Result<f64> {
             &stolen,
         ),
         ("Steady load: memory of six nodes", "MB", &memory),
+        ("Steady load: log in the index", "MB", &index),
         ("Steady load: log that is not indexed", "MB", &lag),
     ] {
         figures.curve(
