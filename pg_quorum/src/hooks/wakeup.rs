@@ -3,14 +3,23 @@
 //! During the write it holds `WALWriteLock`, and has not published the new position (`XLogWrite`, xlog.c 15.18). A worker that is
 //! woken then may take its core, find nothing to ship, and keep all other commits waiting for the lock. So a commit wakes the
 //! worker only when it goes to sleep itself, in the `epoll_wait` under `SyncRepWaitForLSN`. Other writes have no such later moment.
+//!
+//! A session that waits for a lock sleeps in the same call, under `ProcSleep` (proc.c 15.18). A batch then no longer waits for it.
 
+use std::cell::RefCell;
 use std::ffi::c_int;
 
 use super::xact;
 use crate::link::backpressure;
+use crate::link::urgency::Urgency;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
+use crate::pg::{syncrep, transactions, wait_event};
 use crate::shared::{self, SharedState};
+
+thread_local! {
+    static URGENCY: RefCell<Urgency> = const { RefCell::new(Urgency::NEW) };
+}
 
 type EpollWait = unsafe extern "C-unwind" fn(c_int, *mut libc::epoll_event, c_int, c_int) -> c_int;
 
@@ -35,11 +44,15 @@ unsafe extern "C-unwind" fn epoll_wait(
     count: c_int,
     timeout: c_int,
 ) -> c_int {
-    if xact::is_waiting()
-        && let Some(shared) = shared::try_state()
-    {
-        backpressure::note_commit(shared);
-        shared.wake_for_commit();
+    if let Some(shared) = shared::try_state() {
+        if xact::is_waiting() {
+            backpressure::note_commit(shared);
+            let age = transactions::own_age();
+            let is_urgent = URGENCY.with_borrow_mut(|urgency| urgency.on_commit(age));
+            shared.wake_for_commit(is_urgent.then(syncrep::awaited_lsn));
+        } else if wait_event::is_waiting_for_lock() {
+            shared.commit_arrivals.add_lock_wait();
+        }
     }
     // SAFETY: the caller's arguments.
     unsafe { libc::epoll_wait(set, events, count, timeout) }

@@ -172,7 +172,7 @@ impl Backpressure {
             lateness: Lateness::default(),
             commit_waits: commit_waits(state),
             quiet: Quiet {
-                commits: state.commit_arrivals.count(),
+                commits: state.commit_arrivals.commits(),
                 delayed_commits: state.counters.delayed_commits.load(Ordering::Relaxed),
                 from: now + QUIET_TIME,
             },
@@ -208,7 +208,7 @@ impl Backpressure {
             let delayed_commits = state.counters.delayed_commits.load(Ordering::Relaxed);
             let is_quiet = self
                 .quiet
-                .is_quiet(state.commit_arrivals.count(), delayed_commits, now);
+                .is_quiet(state.commit_arrivals.commits(), delayed_commits, now);
             state.publish_wal_allowance(match self.latency.probe(now) {
                 true => LEAST_BYTES,
                 false => allowance(speed, self.latency.least(), is_quiet),

@@ -3,17 +3,19 @@
 //! A batch of a few commits takes about as much processor time as one of a single commit. It waits once at most:
 //!
 //! - While all processors are busy, the other sessions lose that time, so fewer batches make commits faster on average. The batch
-//!   waits for half of the committing sessions. The others use the processors while these wait for the quorum.
+//!   waits until three quarters of the sessions wait, for the quorum or for a lock. The others use the processors meanwhile.
 //! - If a processor is free, or the batch has those commits already, it waits for the sessions that have just been woken. Sessions
 //!   that commit in quick succession would otherwise fall into two groups, each of which waits for the other's round trip.
+//!
+//! A batch with an urgent commit ([`super::urgency`]) does not wait.
 
 use std::time::{Duration, Instant};
 
-/// With this many commits, each bears only a small share of its batch's cost.
-const MOST_COMMITS: u32 = 8;
-/// The longest wait for half of the sessions: this many round trips, and at most this time.
-const ROUND_TRIPS_FOR_HALF: u32 = 2;
-const LONGEST_FOR_HALF: Duration = Duration::from_millis(3);
+/// More sessions count as this many. Each commit then bears only a small share of its batch's cost.
+const MOST_SESSIONS: u32 = 16;
+/// The longest wait for most of the sessions: this many round trips, and at most this time.
+const ROUND_TRIPS_FOR_MOST: u32 = 2;
+const LONGEST_FOR_MOST: Duration = Duration::from_millis(3);
 /// The longest wait for the woken sessions. It is also never longer than the round trip that it is meant to save.
 const LONGEST_FOR_WOKEN: Duration = Duration::from_millis(1);
 /// A wait for the woken sessions earns one credit if they arrive, and costs this many if they do not.
@@ -32,7 +34,7 @@ pub struct Expected {
 /// Each `count` in this module is a value of [`crate::shared::CommitArrivals::count`].
 #[derive(Debug, Default)]
 pub struct CommitDelay {
-    /// The most commits that have waited at the same time, halved whenever a batch has waited for half of them in vain.
+    /// The most sessions that have waited at the same time, halved whenever a batch has waited for most of them in vain.
     sessions: u32,
     /// The count when the last batch left.
     shipped: u32,
@@ -50,8 +52,11 @@ impl CommitDelay {
 
     /// Notes that a batch has woken `sessions` after `latency`.
     pub fn on_released(&mut self, count: u32, sessions: u32, latency: Duration, now: Instant) {
-        let waiting = sessions.saturating_add(count.wrapping_sub(self.shipped));
-        self.sessions = self.sessions.max(waiting).min(2 * MOST_COMMITS);
+        // Sessions that all change the same row commit one at a time, and only lose by a delay.
+        if sessions > 1 {
+            let waiting = sessions.saturating_add(count.wrapping_sub(self.shipped));
+            self.sessions = self.sessions.max(waiting).min(MOST_SESSIONS);
+        }
         self.round_trip = latency;
         self.pause = self.pause.saturating_sub(1);
         self.woken = (self.pause == 0).then(|| Expected {
@@ -60,7 +65,7 @@ impl CommitDelay {
         });
     }
 
-    /// Calls `wait` if the next batch should wait. That returns whether the commits have arrived in time. `is_busy` takes a system
+    /// Calls `wait` if the next batch should wait. That returns whether the sessions have arrived in time. `is_busy` takes a system
     /// call, and is asked only if its answer matters.
     pub fn delay(
         &mut self,
@@ -70,15 +75,15 @@ impl CommitDelay {
         wait: impl FnOnce(Expected) -> bool,
     ) {
         let woken = self.woken.take().filter(|woken| now < woken.until);
-        let half = self.sessions / 2;
-        if half > count.wrapping_sub(self.shipped).max(1) && is_busy() {
+        let most = self.sessions * 3 / 4;
+        if most > count.wrapping_sub(self.shipped).max(1) && is_busy() {
             let have_arrived = wait(Expected {
-                count: self.shipped.wrapping_add(half),
-                until: now + (self.round_trip * ROUND_TRIPS_FOR_HALF).min(LONGEST_FOR_HALF),
+                count: self.shipped.wrapping_add(most),
+                until: now + (self.round_trip * ROUND_TRIPS_FOR_MOST).min(LONGEST_FOR_MOST),
             });
             if !have_arrived {
-                // They may have left, or wait for locks that the batch holds.
-                self.sessions = half;
+                // They may have left.
+                self.sessions /= 2;
             }
         } else if let Some(woken) = woken {
             self.credits = match wait(woken) {
@@ -126,11 +131,19 @@ mod tests {
     }
 
     #[test]
-    fn on_busy_processors_a_batch_waits_for_half_of_the_sessions_up_to_a_limit() {
-        assert_eq!(wanted(7, 1, Duration::ZERO, BUSY), Some(4));
-        assert_eq!(wanted(3, 1, MS, BUSY), Some(2));
-        assert_eq!(wanted(4, 4, MS, BUSY), None);
-        assert_eq!(wanted(500, 1, MS, BUSY), Some(MOST_COMMITS));
+    fn on_busy_processors_a_batch_waits_for_most_of_the_sessions_up_to_a_limit() {
+        assert_eq!(wanted(7, 1, Duration::ZERO, BUSY), Some(6));
+        assert_eq!(wanted(3, 1, MS, BUSY), Some(3));
+        assert_eq!(wanted(2, 6, MS, BUSY), None);
+        assert_eq!(wanted(500, 1, MS, BUSY), Some(12));
+    }
+
+    #[test]
+    fn sessions_that_commit_one_at_a_time_are_not_delayed() {
+        let (mut delay, now) = (CommitDelay::default(), Instant::now());
+        delay.on_released(7, 1, MS, now);
+        delay.on_shipped(7);
+        assert_eq!(next(&mut delay, 8, now + MS, BUSY, true), None);
     }
 
     #[test]
@@ -140,8 +153,8 @@ mod tests {
     }
 
     #[test]
-    fn up_to_three_sessions_do_not_ask_for_the_processors() {
-        for (woken, queued) in [(1, 0), (3, 0), (2, 1)] {
+    fn up_to_two_sessions_do_not_ask_for_the_processors() {
+        for (woken, queued) in [(1, 0), (2, 0), (1, 1)] {
             let (mut delay, now) = (CommitDelay::default(), Instant::now());
             delay.on_released(queued, woken, MS, now);
             delay.delay(
@@ -189,8 +202,8 @@ mod tests {
             delay.on_released(u32::MAX, 8, latency, now);
             next(&mut delay, 0, now, is_busy, true).map(|expected| (expected.count, expected.until - now))
         };
-        assert_eq!(after(MS / 4, BUSY), Some((3, MS / 2)));
-        assert_eq!(after(50 * MS, BUSY), Some((3, LONGEST_FOR_HALF)));
+        assert_eq!(after(MS / 4, BUSY), Some((5, MS / 2)));
+        assert_eq!(after(50 * MS, BUSY), Some((5, LONGEST_FOR_MOST)));
         assert_eq!(after(MS / 4, IDLE), Some((7, MS / 4)));
         assert_eq!(after(50 * MS, IDLE), Some((7, LONGEST_FOR_WOKEN)));
     }

@@ -19,6 +19,7 @@ mod segment_watch;
 mod slots;
 mod status;
 mod succession;
+pub mod urgency;
 mod without_worker;
 mod worker;
 mod zone_watch;

@@ -292,14 +292,17 @@ impl Worker {
 
     /// Delays a small batch if more commits are about to join it. This blocks the runtime, whose timers are too coarse.
     fn wait_for_commits(&mut self) {
-        let arrivals = &self.state.commit_arrivals;
+        let (arrivals, shipped) = (&self.state.commit_arrivals, self.reader.end());
+        if arrivals.has_urgent(shipped) {
+            return;
+        }
         self.commit_delay.delay(
             arrivals.count(),
             Instant::now(),
             || self.in_flight.is_empty() && self.run_queue.is_full(),
             |expected| {
                 shared::add(&self.state.counters.batches_delayed, 1);
-                arrivals.wait_for(expected.count, expected.until)
+                arrivals.wait_for(expected.count, shipped, expected.until)
             },
         );
     }

@@ -49,6 +49,13 @@ pub fn is_in_control_file_sync() -> bool {
     shown() == pg_sys::WaitEventIO::WAIT_EVENT_CONTROL_FILE_SYNC_UPDATE
 }
 
+/// Whether this process waits for a heavyweight lock, such as that of a row's last writer.
+pub fn is_waiting_for_lock() -> bool {
+    /// The class is the highest byte (`PG_WAIT_LOCK`, `wait_event.h` 15.18).
+    const LOCK_CLASS: u32 = 0x03;
+    shown() >> 24 == LOCK_CLASS
+}
+
 /// The event that this process shows.
 pub fn shown() -> u32 {
     // SAFETY: as in `replace`.
