@@ -100,6 +100,7 @@ CREATE VIEW stat AS
          max(c.value) FILTER (WHERE c.name = 'records_shipped') AS records_shipped,
          max(c.value) FILTER (WHERE c.name = 'batches_shipped') AS batches_shipped,
          max(c.value) FILTER (WHERE c.name = 'batches_delayed') AS batches_delayed,
+         max(c.value) FILTER (WHERE c.name = 'bulk_rests') AS bulk_rests,
          max(c.value) FILTER (WHERE c.name = 'messages_sent') AS messages_sent,
          max(c.value) FILTER (WHERE c.name = 'bytes_sent') AS bytes_sent,
          max(c.value) FILTER (WHERE c.name = 'page_requests') AS page_requests,

@@ -4,6 +4,7 @@
 //! a gigabyte ahead of the nodes, the insert of a single row took seven seconds.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};
 
 use pg_quorum_tests::cluster::{Cluster, parse_lsn};
@@ -18,6 +19,11 @@ const MOST_BYTES: u64 = 16 << 20;
 fn inserted(client: &mut Client) -> u64 {
     let position = sql::value(client, "SELECT pg_current_wal_insert_lsn()");
     parse_lsn(&position).expect("a position")
+}
+
+fn counter(client: &mut Client, name: &str) -> u64 {
+    let value = sql::value(client, &format!("SELECT {name} FROM quorum.stat"));
+    value.parse().expect("a number")
 }
 
 #[test]
@@ -137,14 +143,10 @@ fn asynchronous_commits_do_not_count_as_waits() {
         "CREATE EXTENSION pg_quorum; CREATE TABLE events (id int)",
     );
     let mut waits_for_commits = |level: &str| {
-        let waits = |session: &mut Client| -> u64 {
-            let waits = sql::value(session, "SELECT commit_waits FROM quorum.stat");
-            waits.parse().expect("a number")
-        };
         sql::execute(&mut session, &format!("SET synchronous_commit = {level}"));
-        let before = waits(&mut session);
+        let before = counter(&mut session, "commit_waits");
         (0..40).for_each(|_| sql::execute(&mut session, "INSERT INTO events VALUES (1)"));
-        waits(&mut session) - before
+        counter(&mut session, "commit_waits") - before
     };
     assert!(waits_for_commits("on") >= 40);
     assert!(waits_for_commits("off") < 20);
@@ -184,6 +186,43 @@ fn a_load_leaves_little_for_other_commits_to_wait_for() {
     assert_eq!(sql::value(&mut client, "SELECT count(*) FROM loaded"), "1500000");
 }
 
+/// This load adds no page to a relation, so only its timer can keep its pieces small.
+#[test]
+fn a_load_rests_after_small_pieces_and_only_while_commits_are_late() {
+    const LIMIT: Duration = Duration::from_secs(120);
+    let cluster = Cluster::start("load-rests");
+    let (mut client, mut loader) = (cluster.connect(), cluster.connect());
+    sql::execute(
+        &mut client,
+        "CREATE EXTENSION pg_quorum; CREATE TABLE events (id int)",
+    );
+    let message = |bytes: u32| format!("SELECT pg_logical_emit_message(true, '', repeat('x', {bytes}))");
+    sql::execute(&mut loader, "SET pg_quorum.min_bulk_rate = '1MB'; BEGIN");
+    sql::execute(&mut loader, &message(5 << 20));
+    let mut rests_in_half_a_megabyte = || {
+        let before = counter(&mut loader, "bulk_rests");
+        let small_records = "SELECT count(pg_logical_emit_message(true, '', md5(repeat(g::text, 300)))) \
+                             FROM generate_series(1, 5000) g";
+        sql::execute(&mut loader, &format!("{}; {small_records}", message(32 << 10)));
+        counter(&mut loader, "bulk_rests") - before
+    };
+    let insert = "INSERT INTO events VALUES (1)";
+    (0..1000).for_each(|_| sql::execute(&mut client, insert));
+    sql::execute(&mut client, "SET commit_siblings = 0; SET commit_delay = 20000");
+    let (keep_committing, stop) = mpsc::channel::<()>();
+    let commits = std::thread::spawn(move || {
+        while stop.try_recv() == Err(TryRecvError::Empty) {
+            sql::execute(&mut client, insert);
+        }
+    });
+    wait_for("the load rests often", LIMIT, || rests_in_half_a_megabyte() >= 25);
+    drop(keep_committing);
+    commits.join().expect("the commits");
+    wait_for("the load no longer rests", LIMIT, || {
+        rests_in_half_a_megabyte() == 0
+    });
+}
+
 #[test]
 fn batches_wait_for_the_commits_of_other_sessions() {
     let cluster = Cluster::start("load-gathered");
@@ -201,10 +240,7 @@ fn batches_wait_for_the_commits_of_other_sessions() {
             });
         }
     });
-    assert_ne!(
-        sql::value(&mut observer, "SELECT batches_delayed FROM quorum.stat"),
-        "0"
-    );
+    assert_ne!(counter(&mut observer, "batches_delayed"), 0);
 }
 
 #[test]

@@ -8,6 +8,7 @@
 //!
 //! ```text
 //!   link worker ──signal──▶ a session in a transaction ─┐
+//!   the timer of a load that has just rested ───────────┤
 //!   a relation grows, WAL buffers are full, … ──────────┴─▶ request_check ─▶ CHECK_FOR_INTERRUPTS ─▶ wait
 //! ```
 //!
@@ -19,12 +20,13 @@ use std::cell::UnsafeCell;
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
+use std::time::Instant;
 
 use pgrx::{pg_guard, pg_sys};
 
 use crate::link::{bulk_pace, log_limits};
 use crate::pg::{interrupts, locks, report, session_signal, version, wal};
-use crate::shared;
+use crate::shared::{self, SharedState};
 
 /// Bytes of WAL that a session may write between two checks, so that sessions that write little are hardly ever held
 /// back.
@@ -42,6 +44,8 @@ static CHECKED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Whether this process is waiting here. No check is requested then, because that would end the wait.
 static IS_HELD: AtomicBool = AtomicBool::new(false);
+/// Whether this process has set its timer, so that the next signal requests a check even after little WAL.
+static IS_TIMER_SET: AtomicBool = AtomicBool::new(false);
 
 /// An element of PostgreSQL's list of reset callbacks.
 struct Callback(UnsafeCell<pg_sys::MemoryContextCallback>);
@@ -81,19 +85,23 @@ pub fn prepare() {
 
 /// A signal handler: plain reads and writes of this process's own variables.
 extern "C" fn on_signal(_signal: c_int) {
-    if has_written_much() {
+    let was_timer_set = IS_TIMER_SET.swap(false, Ordering::Relaxed);
+    if !IS_HELD.load(Ordering::Relaxed) && (was_timer_set || has_written_much()) {
         request_check();
     }
 }
 
 /// Requests a check if one is due. Called where a session is likely to have written WAL.
 pub fn check_soon() {
-    if has_written_much()
-        && shared::try_state()
-            .is_some_and(|shared| log_limits::is_exceeded(shared) || bulk_pace::is_rest_due(shared))
-    {
+    let Some(shared) = state_unless_held() else { return };
+    let rest_end = bulk_pace::advance(shared);
+    if rest_end.is_some() || has_written_much() && log_limits::is_exceeded(shared) {
         request_check();
     }
+}
+
+fn state_unless_held() -> Option<&'static SharedState> {
+    shared::try_state().filter(|_| !IS_HELD.load(Ordering::Relaxed))
 }
 
 /// Makes the next `CHECK_FOR_INTERRUPTS` call [`at_interrupt`].
@@ -116,19 +124,37 @@ fn request_check() {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn at_interrupt(_argument: *mut c_void) {
-    if let Some(shared) = shared::try_state()
-        && has_written_much()
-        // Other sessions that insert into the relation would wait, too. The next page that is added requests another check.
-        && !locks::holds_or_awaits_extension_lock()
+    let Some(shared) = state_unless_held() else { return };
+    let rest_end = bulk_pace::advance(shared);
+    // Other sessions that insert into the relation would wait, too. The next page that is added requests another check.
+    if (rest_end.is_some() || has_written_much()) && !locks::holds_or_awaits_extension_lock() {
+        hold_back(shared, rest_end);
+    }
+    if let Some(delay) = bulk_pace::next_check()
+        && !has_cost_delay()
     {
-        IS_HELD.store(true, Ordering::Relaxed);
+        IS_TIMER_SET.store(true, Ordering::Relaxed);
+        session_signal::send_to_self_after(delay);
+    }
+}
+
+fn hold_back(shared: &SharedState, rest_end: Option<Instant>) {
+    IS_HELD.store(true, Ordering::Relaxed);
+    if bulk_pace::is_bulk_load() {
+        shared::add(&shared.counters.bulk_pieces, 1);
+    }
+    if has_written_much() {
         log_limits::wait_at_interrupt(shared, goes_on_without_quorum());
-        bulk_pace::rest(shared, unchecked_bytes());
         if !interrupts::is_pending() {
             pass_check();
         }
-        IS_HELD.store(false, Ordering::Relaxed);
     }
+    if let Some(end) = rest_end
+        && !interrupts::is_pending()
+    {
+        bulk_pace::rest_until(shared, end);
+    }
+    IS_HELD.store(false, Ordering::Relaxed);
 }
 
 /// Counts this process's WAL anew. Also called after a commit that has waited, because that has left nothing in the queue.
@@ -136,13 +162,15 @@ pub fn pass_check() {
     CHECKED_BYTES.store(wal::bytes_of_this_process(), Ordering::Relaxed);
 }
 
-/// Whether this process has written enough for another check, and is not already being held back.
+/// Whether this process has written enough for another check of the queue.
 fn has_written_much() -> bool {
-    !IS_HELD.load(Ordering::Relaxed) && unchecked_bytes() >= UNCHECKED_BYTES
+    wal::bytes_of_this_process().saturating_sub(CHECKED_BYTES.load(Ordering::Relaxed)) >= UNCHECKED_BYTES
 }
 
-fn unchecked_bytes() -> u64 {
-    wal::bytes_of_this_process().saturating_sub(CHECKED_BYTES.load(Ordering::Relaxed))
+/// Whether this is a `VACUUM` that sleeps by itself. A signal would cut that short (`vacuum_delay_point`, vacuum.c 15.18).
+fn has_cost_delay() -> bool {
+    // SAFETY: a plain variable of this process.
+    unsafe { pg_sys::VacuumCostActive }
 }
 
 /// Two kinds of sessions do not wait for a lost quorum: those without a transaction id, which read, and write only what they

@@ -28,7 +28,7 @@ use super::{backpressure, databases, sorted_builds};
 use crate::link::bulk_pace;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
-use crate::pg::{interrupts, version};
+use crate::pg::{interrupts, transactions, version};
 use crate::reads;
 use crate::shared;
 
@@ -175,10 +175,9 @@ fn deletes_files() -> bool {
 /// `FinishPreparedTransaction` (`twophase.c` 15.18) does that: as a command, in an apply worker, or called by a
 /// library.
 pub fn expect_end_of_prepared() {
-    // SAFETY: plain variables, and this process's own transaction state.
-    let is_in_transaction =
-        unsafe { pg_sys::MyDatabaseId != pg_sys::InvalidOid && pg_sys::IsTransactionState() };
-    if is_in_transaction {
+    // SAFETY: a plain variable of this process.
+    let has_database = unsafe { pg_sys::MyDatabaseId != pg_sys::InvalidOid };
+    if has_database && transactions::is_in_progress() {
         expect_end(TWO_PHASE);
     }
 }

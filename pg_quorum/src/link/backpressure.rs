@@ -169,7 +169,7 @@ impl Backpressure {
         Backpressure {
             speed: Speed::new(vdl, now),
             latency: Latency::new(now),
-            lateness: Lateness::default(),
+            lateness: Lateness::new(now),
             commit_waits: commit_waits(state),
             quiet: Quiet {
                 commits: state.commit_arrivals.commits(),
@@ -185,7 +185,7 @@ impl Backpressure {
         self.latency.note(latency);
     }
 
-    /// Publishes the lateness of the commits that have ended since the last call. Their sessions have measured the waits, because
+    /// Notes the commits that have ended since the last call. Their sessions have measured the waits, because
     /// a batch's latency leaves out the time to write and read the load's WAL, and to get a processor.
     fn note_commits(&mut self, state: &SharedState, now: Instant) {
         let (commits, waited) = commit_waits(state);
@@ -196,14 +196,18 @@ impl Backpressure {
         self.commit_waits = (commits, waited);
         let wait = (waited - earlier_waited).div_f64((commits - earlier_commits) as f64);
         let pieces = state.counters.bulk_pieces.load(Ordering::Relaxed);
-        let lateness = self.lateness.of(wait, self.latency.least(), pieces, now);
-        shared::add(&state.counters.commit_lateness_us, lateness.as_micros() as u64);
+        self.lateness.note(wait, self.latency.least(), pieces, now);
     }
 
     /// Publishes the lateness of commits and the allowance, and signals the sessions if the queue is longer.
     pub fn look(&mut self, state: &SharedState) {
         let now = Instant::now();
         self.note_commits(state, now);
+        let lateness_us = self.lateness.recent(now).as_micros() as u64;
+        state
+            .counters
+            .commit_lateness_us
+            .store(lateness_us, Ordering::Relaxed);
         if let Some(speed) = self.speed.measure(state.vdl(), now) {
             let delayed_commits = state.counters.delayed_commits.load(Ordering::Relaxed);
             let is_quiet = self

@@ -17,6 +17,12 @@ pub struct LocalTransaction {
     lxid: u32,
 }
 
+/// Whether this process is in a transaction that has not begun to end.
+pub fn is_in_progress() -> bool {
+    // SAFETY: reads this process's transaction state, and raises no error. On the main thread.
+    unsafe { pg_sys::IsTransactionState() }
+}
+
 /// The time since this process's transaction began. Zero if the clock was set back by more.
 ///
 /// It does not use PostgreSQL's clock, whose calls open the commit window (`crate::hooks::xact`).

@@ -107,9 +107,11 @@ pub struct Counters {
     /// Misses whose page was already on its way.
     pub misses_in_flight: AtomicU64,
     pub commit_waits: AtomicU64,
-    /// For how long commits have been late in all. Those that end together count once.
+    /// The sum of the lateness of recent commits, which limits the rate of bulk loads.
     pub commit_lateness_us: AtomicU64,
-    /// How often bulk loads have looked at that.
+    /// How often bulk loads have rested for that limit.
+    pub bulk_rests: AtomicU64,
+    /// How often bulk loads have stopped, for a rest or to check the queue. It shows that one is running.
     pub bulk_pieces: AtomicU64,
     /// How often a commit has waited behind much WAL of other sessions.
     pub delayed_commits: AtomicU64,
