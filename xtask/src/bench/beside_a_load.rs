@@ -1,5 +1,5 @@
 //! Commit times of single-row transactions while another session loads data, against the same commits alone, and against a server
-//! with its own disk.
+//! with its own disk. A query that writes nothing is the control: it shows what any busy session costs on this machine.
 
 use std::fs;
 use std::path::Path;
@@ -48,6 +48,10 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         )?;
     }
     let loads = [
+        (
+            "query",
+            format!("SELECT count(md5(g::text)) FROM (SELECT generate_series(1, {ROWS}) AS g) numbers"),
+        ),
         (
             "insert_select",
             format!(
