@@ -28,8 +28,8 @@ use crate::link::{bulk_pace, log_limits};
 use crate::pg::{interrupts, locks, report, session_signal, version, wal};
 use crate::shared::{self, SharedState};
 
-/// Bytes of WAL that a session may write between two checks, so that sessions that write little are hardly ever held
-/// back.
+/// Bytes of WAL that a session may write between two checks of the queue, so that sessions that write little are hardly ever held
+/// back. A bulk load checks its rate limit more often.
 const UNCHECKED_BYTES: u64 = 64 << 10;
 
 /// The memory context that `HandleParallelMessages` resets. Created in the postmaster and inherited by its children.

@@ -1,4 +1,4 @@
-//! The signal by which the link worker has sessions look at how much they have written.
+//! The signal that makes a session check how much WAL it has written. The link worker sends it, or the session's own timer.
 
 use std::ffi::c_int;
 use std::time::Duration;

@@ -107,7 +107,7 @@ pub struct Counters {
     /// Misses whose page was already on its way.
     pub misses_in_flight: AtomicU64,
     pub commit_waits: AtomicU64,
-    /// The sum of the lateness of recent commits, which limits the rate of bulk loads.
+    /// The sum of the lateness of recent commits, which limits the rate of bulk loads. This is a gauge: it also falls.
     pub commit_lateness_us: AtomicU64,
     /// How often bulk loads have rested for that limit.
     pub bulk_rests: AtomicU64,
