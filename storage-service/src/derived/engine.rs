@@ -107,6 +107,7 @@ pub struct Counters {
     pub wal_bytes_indexed: AtomicU64,
     pub images_written: AtomicU64,
     pub rounds: AtomicU64,
+    pub round_rests: AtomicU64,
     pub index_full_waits: AtomicU64,
     /// Approximate number of page images that are kept only for readers at old positions.
     pub images_held: AtomicU64,

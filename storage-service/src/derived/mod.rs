@@ -80,6 +80,8 @@ pub struct DerivedStats {
     pub wal_bytes_indexed: u64,
     pub images_written: u64,
     pub rounds: u64,
+    /// Number of times that building pages has rested because records were arriving.
+    pub round_rests: u64,
     /// Number of times that indexing had to wait for memory.
     pub index_full_waits: u64,
     /// Why indexing or coalescing stands still; `None` if neither does.
@@ -623,6 +625,7 @@ impl Derived {
             wal_bytes_indexed: counters.wal_bytes_indexed.load(Ordering::Relaxed),
             images_written: counters.images_written.load(Ordering::Relaxed),
             rounds: counters.rounds.load(Ordering::Relaxed),
+            round_rests: counters.round_rests.load(Ordering::Relaxed),
             index_full_waits: counters.index_full_waits.load(Ordering::Relaxed),
             stalled: engine.stalled(),
             ..without_engine

@@ -192,7 +192,7 @@ const GAUGES: [Figure; 20] = [
     }),
 ];
 
-const COUNTERS: [Figure; 10] = [
+const COUNTERS: [Figure; 11] = [
     (
         "records_received",
         "Records received from the writer and from peers",
@@ -215,6 +215,11 @@ const COUNTERS: [Figure; 10] = [
     ("images_written", "Pages written to the page store", |it| {
         it.derived.images_written
     }),
+    (
+        "round_rests",
+        "Number of times that building pages rested because records were arriving",
+        |it| it.derived.round_rests,
+    ),
     ("pages_served", "Pages served to readers", |it| {
         it.derived.pages_served
     }),

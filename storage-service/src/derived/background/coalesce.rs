@@ -47,6 +47,8 @@ const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
 const RECLAIM_RETRY_PAUSE: Duration = Duration::from_secs(600);
 /// The foreground counts as busy if records arrived less than this long ago.
 const BUSY_WITHIN: Duration = Duration::from_millis(100);
+/// How long to build pages between two rests, while the foreground is busy.
+const LONGEST_STRETCH: Duration = Duration::from_micros(500);
 
 /// Runs the coalescing thread until the engine is stopped.
 pub fn run(engine: &Arc<Engine>) {
@@ -207,6 +209,43 @@ impl Activity {
     }
 }
 
+/// A thread's work since its last rest.
+///
+/// Whatever its priority, a thread that gets a processor keeps it for a time slice, which is longer than a commit. So it gives the
+/// processor up by itself.
+struct Stretch<'a> {
+    engine: &'a Engine,
+    activity: &'a Activity,
+    began: Instant,
+}
+
+impl<'a> Stretch<'a> {
+    fn begin(engine: &'a Engine, activity: &'a Activity) -> Stretch<'a> {
+        Stretch {
+            engine,
+            activity,
+            began: Instant::now(),
+        }
+    }
+
+    fn end_if_due(&mut self) {
+        if self.began.elapsed() >= LONGEST_STRETCH {
+            self.end();
+        }
+    }
+
+    /// Leaves the machine to the foreground for a while if that is busy, and begins the next stretch.
+    fn end(&mut self) {
+        let is_busy = self.activity.is_busy(self.engine);
+        self.engine.store.set_incremental_writeback(is_busy);
+        if is_busy {
+            Counters::add(&self.engine.counters.round_rests, 1);
+            std::thread::sleep(self.began.elapsed() * self.engine.settings.rest_factor);
+        }
+        self.began = Instant::now();
+    }
+}
+
 /// Returns the target of the round that is due now, or `None` if a round is not worthwhile yet.
 fn due_target(engine: &Engine, quiet_for: Duration, size: RoundSize) -> Option<Mark> {
     let mut state = engine.state.write();
@@ -250,14 +289,11 @@ fn round(engine: &Arc<Engine>, target: Mark, activity: &Activity) -> Result<(), 
         if engine.is_stopping() {
             return Err(DerivedError::Stopping);
         }
-        let started = Instant::now();
-        let superseded = write_images(engine, &pending, portion, target.lsn, scratch)?;
-        // Leaves the machine to the foreground for a while.
-        let is_busy = activity.is_busy(engine);
-        engine.store.set_incremental_writeback(is_busy);
-        if is_busy {
-            std::thread::sleep(started.elapsed() * engine.settings.rest_factor);
-        }
+        let mut stretch = Stretch::begin(engine, activity);
+        let superseded = write_images(engine, &pending, portion, target.lsn, scratch, &mut || {
+            stretch.end_if_due();
+        })?;
+        stretch.end();
         Ok(superseded)
     };
     let superseded = threads.run(&pending.portions, may_help, work)?;
@@ -331,13 +367,15 @@ fn portions(pages: Vec<PendingPage>, pages_per_portion: usize, threads: usize) -
     portions.into_iter().map(|(_, pages)| pages).chain(cold).collect()
 }
 
-/// Performs step 1 for a portion of the pages. Returns the versions that the new images replace.
+/// Performs step 1 for a portion of the pages. Returns the versions that the new images replace. Calls `after_step` as
+/// [`build`] does, and after each image.
 fn write_images(
     engine: &Engine,
     pending: &Pending,
     portion: &Portion,
     target: Lsn,
     scratch: &mut Scratch,
+    after_step: &mut impl FnMut(),
 ) -> Result<Vec<VersionKey>, DerivedError> {
     let (plan, held, held_plans, view) = {
         let state = engine.state.read();
@@ -357,6 +395,7 @@ fn write_images(
             engine.log.as_ref(),
             engine.facts().pg_major,
             scratch,
+            after_step,
         )?;
         for (page, built) in plan.pages.iter().zip(built) {
             if let Some(version) = built.version.filter(|_| built.has_records)
@@ -373,6 +412,7 @@ fn write_images(
         engine.log.as_ref(),
         engine.facts().pg_major,
         scratch,
+        after_step,
     )?;
     // Pages that were dropped after their records have no records left in the plan.
     let changed = portion
@@ -414,6 +454,7 @@ fn write_images(
         batch.put(Space::Pages, &key, version, built.page.to_bytes());
         scratch.give_back(built.page);
         Counters::add(&engine.counters.images_written, 1);
+        after_step();
     }
     engine.store.commit(batch)?;
     Ok(superseded)

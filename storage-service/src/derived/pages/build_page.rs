@@ -59,7 +59,8 @@ struct LastRecords {
     last_full: Option<Lsn>,
 }
 
-/// Builds the plan's pages, in the plan's order. `view` must have been taken together with the plan, or later.
+/// Builds the plan's pages, in the plan's order. `view` must have been taken together with the plan, or later. `after_step` is called
+/// after each base image and each record, without any lock held.
 ///
 /// # Errors
 /// The store or the log cannot be read, or the plan is for an LSN that is not kept. A page that redo cannot build is
@@ -70,6 +71,7 @@ pub fn build(
     log: &dyn RecordLog,
     pg_major: PgMajor,
     scratch: &mut Scratch,
+    after_step: &mut impl FnMut(),
 ) -> Result<Vec<BuiltPage>, DerivedError> {
     let mut seen = vec![LastRecords::default(); plan.pages.len()];
     for record in &plan.records {
@@ -85,6 +87,7 @@ pub fn build(
         let (work, behind) = UnfinishedPage::begin(plan, page, seen, view, scratch)?;
         works.push(work);
         wanted_behind.push(behind);
+        after_step();
     }
     apply_all(
         plan,
@@ -93,6 +96,7 @@ pub fn build(
         log,
         pg_major,
         &mut scratch.records,
+        after_step,
     )?;
     Ok(works.into_iter().map(UnfinishedPage::finish).collect())
 }
@@ -217,6 +221,7 @@ fn apply_all(
     log: &dyn RecordLog,
     pg_major: PgMajor,
     buffer: &mut Vec<u8>,
+    after_step: &mut impl FnMut(),
 ) -> Result<(), DerivedError> {
     let is_wanted = |planned: &&PlannedRecord| planned.entry.end > wanted_behind[planned.page as usize];
     let mut last = Lsn::INVALID;
@@ -237,6 +242,7 @@ fn apply_all(
         while let Some(planned) = wanted.next_if(|other| other.entry.end == entry.end) {
             works[planned.page as usize].apply(plan, planned, record);
         }
+        after_step();
         true
     });
     read.map_err(|error| DerivedError::Log {

@@ -66,6 +66,7 @@ fn some_pages(
             engine.log.as_ref(),
             engine.facts().pg_major,
             scratch,
+            &mut || {},
         ) {
             // The log may have been trimmed since the plan was made. If so, there are images by now.
             Err(DerivedError::Log { .. }) if attempt < ATTEMPTS => attempt += 1,

@@ -32,6 +32,7 @@ pub fn take_copy(engine: &Engine, key: PageKey, copy: &Page, at: Lsn) -> Result<
         engine.log.as_ref(),
         engine.facts().pg_major,
         &mut Scratch::default(),
+        &mut || {},
     )?;
     let is_unbuildable = |built: &BuiltPage| matches!(built.page, StoredPage::Unbuildable(_));
     for built in &built {
