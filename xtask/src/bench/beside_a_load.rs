@@ -18,6 +18,8 @@ use crate::report;
 const CLIENTS: u32 = 2;
 const ROWS: u32 = 9_000_000;
 const INDEXED_ROWS: u32 = 3_000_000;
+/// The name of the load that writes nothing.
+const CONTROL: &str = "query";
 /// How long to run the load before the first commit counts.
 const LEAD: Duration = Duration::from_millis(500);
 
@@ -49,7 +51,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     }
     let loads = [
         (
-            "query",
+            CONTROL,
             format!("SELECT count(md5(g::text)) FROM (SELECT generate_series(1, {ROWS}) AS g) numbers"),
         ),
         (
@@ -83,12 +85,10 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             let [ours, plain] = latencies.each_ref().map(|latencies| mean(latencies));
             report::detail(&format!("{name}, up to round {round}: {ours:.1} / {plain:.1} ms"));
         }
-        figures.compare_rounds(
-            &format!("{name}_beside_commits"),
-            &speeds[0],
-            &speeds[1],
-            "MB of WAL/s",
-        )?;
+        if *name != CONTROL {
+            let figure = format!("{name}_beside_commits");
+            figures.compare_rounds(&figure, &speeds[0], &speeds[1], "MB of WAL/s")?;
+        }
         for (statistic, of) in STATISTICS {
             let [ours, plain] = latencies.each_mut().map(|latencies| of(latencies));
             let [ours_alone, plain_alone] = alone.each_mut().map(|latencies| of(latencies));

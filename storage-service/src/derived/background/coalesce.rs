@@ -47,8 +47,8 @@ const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
 const RECLAIM_RETRY_PAUSE: Duration = Duration::from_secs(600);
 /// The foreground counts as busy if records arrived less than this long ago.
 const BUSY_WITHIN: Duration = Duration::from_millis(100);
-/// How long to build pages between two rests, while the foreground is busy.
-const LONGEST_STRETCH: Duration = Duration::from_micros(500);
+/// While the foreground is busy, a thread rests after the first step of building pages that ends this long after its last rest.
+const WORK_BETWEEN_RESTS: Duration = Duration::from_micros(500);
 
 /// Runs the coalescing thread until the engine is stopped.
 pub fn run(engine: &Arc<Engine>) {
@@ -209,40 +209,40 @@ impl Activity {
     }
 }
 
-/// A thread's work since its last rest.
+/// Lets a thread work and rest in turn.
 ///
 /// Whatever its priority, a thread that gets a processor keeps it for a time slice, which is longer than a commit. So it gives the
 /// processor up by itself.
-struct Stretch<'a> {
+struct DutyCycle<'a> {
     engine: &'a Engine,
     activity: &'a Activity,
-    began: Instant,
+    working_since: Instant,
 }
 
-impl<'a> Stretch<'a> {
-    fn begin(engine: &'a Engine, activity: &'a Activity) -> Stretch<'a> {
-        Stretch {
+impl<'a> DutyCycle<'a> {
+    fn begin(engine: &'a Engine, activity: &'a Activity) -> DutyCycle<'a> {
+        DutyCycle {
             engine,
             activity,
-            began: Instant::now(),
+            working_since: Instant::now(),
         }
     }
 
-    fn end_if_due(&mut self) {
-        if self.began.elapsed() >= LONGEST_STRETCH {
-            self.end();
+    fn rest_if_due(&mut self) {
+        if self.working_since.elapsed() >= WORK_BETWEEN_RESTS {
+            self.rest();
         }
     }
 
-    /// Leaves the machine to the foreground for a while if that is busy, and begins the next stretch.
-    fn end(&mut self) {
+    /// Leaves the machine to the foreground for a while if that is busy.
+    fn rest(&mut self) {
         let is_busy = self.activity.is_busy(self.engine);
         self.engine.store.set_incremental_writeback(is_busy);
         if is_busy {
             Counters::add(&self.engine.counters.round_rests, 1);
-            std::thread::sleep(self.began.elapsed() * self.engine.settings.rest_factor);
+            std::thread::sleep(self.working_since.elapsed() * self.engine.settings.rest_factor);
         }
-        self.began = Instant::now();
+        self.working_since = Instant::now();
     }
 }
 
@@ -289,11 +289,11 @@ fn round(engine: &Arc<Engine>, target: Mark, activity: &Activity) -> Result<(), 
         if engine.is_stopping() {
             return Err(DerivedError::Stopping);
         }
-        let mut stretch = Stretch::begin(engine, activity);
+        let mut duty_cycle = DutyCycle::begin(engine, activity);
         let superseded = write_images(engine, &pending, portion, target.lsn, scratch, &mut || {
-            stretch.end_if_due();
+            duty_cycle.rest_if_due();
         })?;
-        stretch.end();
+        duty_cycle.rest();
         Ok(superseded)
     };
     let superseded = threads.run(&pending.portions, may_help, work)?;

@@ -60,7 +60,7 @@ struct LastRecords {
 }
 
 /// Builds the plan's pages, in the plan's order. `view` must have been taken together with the plan, or later. `after_step` is called
-/// after each base image and each record, without any lock held.
+/// after each base image and each record. It may sleep, but must not use `log`, which may be in the middle of a read.
 ///
 /// # Errors
 /// The store or the log cannot be read, or the plan is for an LSN that is not kept. A page that redo cannot build is
