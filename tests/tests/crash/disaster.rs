@@ -45,7 +45,8 @@ impl Disaster {
         match self {
             Disaster::Backend => kill_one(postmaster, "127.0.0.1(", random),
             Disaster::Checkpointer => kill_one(postmaster, "checkpointer", random),
-            Disaster::LinkWorker => kill_one(postmaster, "pg_quorum link", random),
+            // Not at random by its title, which its helper for syncs shares.
+            Disaster::LinkWorker => kill(cluster.link_worker(), Signal::KILL),
             Disaster::Postmaster => {
                 kill(postmaster, Signal::STOP); // or it may fork after the list was made
                 let children = descendants(postmaster);
