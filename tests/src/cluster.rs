@@ -525,7 +525,7 @@ impl Cluster {
         self.worker("pg_quorum link")
     }
 
-    /// Returns the process ID of a background worker, by its name.
+    /// Returns the process ID of a background worker, by its name, and not that of a child with the same title.
     ///
     /// # Panics
     /// If there is none.

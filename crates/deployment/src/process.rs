@@ -33,7 +33,7 @@ pub fn all_processes() -> impl Iterator<Item = u32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Returns all descendants of the process, without the process itself.
+/// Returns all descendants of the process, without the process itself. Each comes before its own children.
 pub fn descendants(pid: u32) -> Vec<u32> {
     let parents: Vec<(u32, u32)> = all_processes()
         .filter_map(|found| Some((found, name_and_state(found)?.2)))
