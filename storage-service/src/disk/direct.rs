@@ -62,10 +62,10 @@ impl DirectAppends {
         }
     }
 
-    /// Must be called whenever the file is changed in another way.
-    pub fn forget_content(&mut self) {
+    /// Must be called whenever the file is changed in another way, at `offset` or after it.
+    pub fn forget_content_from(&mut self, offset: u64) {
         if let DirectAppends::Open(direct) = self {
-            direct.last = None;
+            direct.last.take_if(|(end, _)| offset < *end);
         }
     }
 }
@@ -168,6 +168,22 @@ mod tests {
         let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
         let count = counts.lines().find_map(|line| line.strip_prefix("read_bytes: "));
         count.unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn an_append_reads_nothing_back_after_zeros_were_written_ahead() {
+        let dir = directory();
+        let file = RealDisk.open(&dir.path().join("file"), true).unwrap();
+        let write_zeros = |offset| {
+            file.write_at(&[0; 64 << 10], offset).unwrap();
+            file.sync().unwrap();
+        };
+        write_zeros(0);
+        file.append_at(&[1; 300], 0).unwrap();
+        write_zeros(64 << 10);
+        let before = fetched_bytes();
+        file.append_at(&[2; 300], 300).unwrap();
+        assert_eq!(fetched_bytes(), before);
     }
 
     #[test]

@@ -123,7 +123,7 @@ struct RealFile {
 impl DiskFile for RealFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut appends = self.appends.lock();
-        appends.forget_content();
+        appends.forget_content_from(offset);
         self.file.write_all_at(bytes, offset)
     }
 
@@ -154,7 +154,7 @@ impl DiskFile for RealFile {
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let mut appends = self.appends.lock();
-        appends.forget_content();
+        appends.forget_content_from(bytes);
         self.file.set_len(bytes)
     }
 
