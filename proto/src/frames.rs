@@ -21,12 +21,15 @@ pub const MAX_FRAME_BYTES: usize = (1 << 24) - 1;
 const LENGTH_BYTES: usize = 4;
 /// The least room for one read.
 const READ_BYTES: usize = 16 << 10;
+/// Room after a large frame, so that a read beyond its end does not move it.
+const SPARE_BYTES: usize = 80 << 10;
 
 /// Reads frames from `source`, and keeps the bytes that follow the last whole one.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     pub source: R,
-    buffer: BytesMut,
+    /// What has been read from the source, but not returned.
+    pub buffer: BytesMut,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -43,19 +46,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// The source fails or ends inside a frame, or the message is malformed or larger than `max_bytes`.
     pub async fn read<M: Message + Default>(&mut self, max_bytes: usize) -> io::Result<Option<M>> {
         loop {
-            let length = self
-                .buffer
-                .first_chunk()
-                .map_or(0, |bytes| u32::from_be_bytes(*bytes) as usize);
-            if length > max_bytes {
-                return Err(too_large(length, max_bytes));
+            if let Some(message) = take_frame(&mut self.buffer, max_bytes)? {
+                return Ok(Some(message));
             }
-            let missing = (LENGTH_BYTES + length).saturating_sub(self.buffer.len());
-            if missing == 0 {
-                self.buffer.advance(LENGTH_BYTES);
-                return Ok(Some(M::decode(self.buffer.split_to(length).freeze())?));
-            }
-            self.buffer.reserve(missing.max(READ_BYTES));
             if self.source.read_buf(&mut self.buffer).await? == 0 {
                 return match self.buffer.is_empty() {
                     true => Ok(None),
@@ -66,11 +59,34 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Sends one message.
+/// Removes the first frame from `buffer`, and returns its message. If it is incomplete, makes room for the rest instead.
 ///
 /// # Errors
-/// The sink fails, or the message is larger than [`MAX_FRAME_BYTES`].
-pub async fn write_frame(sink: &mut (impl AsyncWrite + Unpin), message: &impl Message) -> io::Result<()> {
+/// The message is malformed or larger than `max_bytes`.
+pub fn take_frame<M: Message + Default>(buffer: &mut BytesMut, max_bytes: usize) -> io::Result<Option<M>> {
+    let length = buffer
+        .first_chunk()
+        .map_or(0, |bytes| u32::from_be_bytes(*bytes) as usize);
+    if length > max_bytes {
+        return Err(too_large(length, max_bytes));
+    }
+    let missing = (LENGTH_BYTES + length).saturating_sub(buffer.len());
+    if missing > 0 {
+        buffer.reserve(match missing > READ_BYTES {
+            true => missing + SPARE_BYTES,
+            false => READ_BYTES,
+        });
+        return Ok(None);
+    }
+    buffer.advance(LENGTH_BYTES);
+    Ok(Some(M::decode(buffer.split_to(length).freeze())?))
+}
+
+/// Returns the frame of a message.
+///
+/// # Errors
+/// The message is larger than [`MAX_FRAME_BYTES`].
+pub fn encode_frame(message: &impl Message) -> io::Result<Vec<u8>> {
     let length = message.encoded_len();
     if length > MAX_FRAME_BYTES {
         return Err(too_large(length, MAX_FRAME_BYTES));
@@ -78,7 +94,15 @@ pub async fn write_frame(sink: &mut (impl AsyncWrite + Unpin), message: &impl Me
     let mut frame = Vec::with_capacity(LENGTH_BYTES + length);
     frame.put_u32(length as u32);
     message.encode(&mut frame)?;
-    sink.write_all(&frame).await?;
+    Ok(frame)
+}
+
+/// Sends one message.
+///
+/// # Errors
+/// The sink fails, or as for [`encode_frame`].
+pub async fn write_frame(sink: &mut (impl AsyncWrite + Unpin), message: &impl Message) -> io::Result<()> {
+    sink.write_all(&encode_frame(message)?).await?;
     sink.flush().await
 }
 

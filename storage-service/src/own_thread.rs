@@ -6,17 +6,18 @@ use tokio::sync::oneshot;
 
 use crate::derived::background;
 
-/// Runs `work` on a new thread, and returns its result. Dropping the future ends `work` at its next wait, with the tasks that it
-/// has started.
+/// Runs `work` on a new thread, and returns its result. Commits get the processors first. Dropping the future ends `work` at its
+/// next wait, with the tasks that it has started.
 ///
 /// # Errors
 /// No thread or runtime can be created, or `work` panics.
-pub async fn run<T: Send + 'static>(
+pub async fn run_in_background<T: Send + 'static>(
     name: String,
     work: impl Future<Output = T> + Send + 'static,
 ) -> io::Result<T> {
     let (mut done, outcome) = oneshot::channel();
     std::thread::Builder::new().name(name).spawn(move || {
+        background::lower_priority();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let while_wanted = async {
             tokio::select! {
@@ -34,21 +35,6 @@ pub async fn run<T: Send + 'static>(
         .map_err(|_| io::Error::other("a thread has panicked"))?
 }
 
-/// Like [`run`], but commits get the processors first.
-///
-/// # Errors
-/// As for [`run`].
-pub async fn run_in_background<T: Send + 'static>(
-    name: String,
-    work: impl Future<Output = T> + Send + 'static,
-) -> io::Result<T> {
-    run(name, async {
-        background::lower_priority();
-        work.await
-    })
-    .await
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -64,13 +50,13 @@ mod tests {
         let usual = nice();
         let in_background = run_in_background("test".to_owned(), async { nice() }).await;
         assert_eq!(in_background.unwrap(), usual.max(10));
-        assert_eq!(run("test".to_owned(), async { nice() }).await.unwrap(), usual);
+        assert_eq!(nice(), usual);
     }
 
     #[tokio::test]
     async fn work_ends_when_nobody_waits_for_it() {
         let (held, released) = oneshot::channel::<()>();
-        let endless = run("test".to_owned(), async move {
+        let endless = run_in_background("test".to_owned(), async move {
             let _held = held;
             std::future::pending::<()>().await;
         });

@@ -5,16 +5,19 @@
 //! * [`Tls`]: their content, read again when they change, so that certificates are renewed without a restart
 //! * [`channel`], [`connect`]: the client side
 //! * [`incoming`]: the server side
+//! * [`BlockingConnection`]: an established connection on a thread without a runtime
 //!
 //! Invariant: a process with [`Tls`] neither sends nor accepts a request in the clear. Established connections are not
 //! checked again: an expired or replaced certificate affects only new connections.
 
+mod blocking;
 mod channel;
 mod connection;
 mod files;
 mod incoming;
 mod tls;
 
+pub use blocking::{BlockingConnection, CancelOnDrop, Received};
 pub use channel::{channel, connect};
 pub use connection::{Caller, Connection, Peer};
 pub use files::{TlsError, TlsFiles};

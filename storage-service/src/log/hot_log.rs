@@ -399,11 +399,20 @@ impl HotLog {
         appended
     }
 
+    /// Has the writer thread write the zeros that are due after [`Self::write_on_this_thread`]. That thread may take the caller's
+    /// processor, so the caller sends its acknowledgement first.
+    pub fn start_zeros(&self) {
+        let queue = self.queue.lock();
+        if queue.are_zeros_due && !queue.is_writing {
+            self.work_arrived.notify_one();
+        }
+    }
+
     /// Waits until everything that was received is durable or thrown away. Returns the SCL.
     pub fn drain(&self) -> Lsn {
         let mut queue = self.queue.lock();
         while queue.is_writing || queue.has_work() {
-            // A volunteer may be waiting for a lock of the caller.
+            // A volunteer may be waiting for a lock of the caller, or may not have started the zeros.
             self.work_arrived.notify_one();
             self.is_idle.wait(&mut queue);
         }
@@ -628,10 +637,10 @@ impl HotLog {
         let mut queue = self.queue.lock();
         queue.is_writing = false;
         queue.are_zeros_due = matches!(written, Ok(Some(synced)) if synced.are_zeros_due);
-        if !queue.has_work() {
+        if queue.frames.is_empty() {
             self.is_idle.notify_all();
         }
-        if queue.stop || queue.has_work() {
+        if queue.stop || !queue.frames.is_empty() {
             self.work_arrived.notify_one();
         }
     }

@@ -32,7 +32,7 @@ const INDEX_NEARLY_THERE: u64 = 512 << 10;
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(10);
 
 /// The reply to send, if any, or the reason why the stream ends.
-type Outcome = Result<Option<AppendReply>, NoAnswer>;
+pub type Outcome = Result<Option<AppendReply>, NoAnswer>;
 
 /// The state of one writer's Append stream.
 pub struct AppendStream {
@@ -137,6 +137,11 @@ impl AppendStream {
         self.grant.may(Right::Write, self.context.volume)?;
         let message = self.complete(message)?;
         self.accept(self.context.epoch, message)
+    }
+
+    /// Starts the work that must not delay a reply.
+    pub fn on_replied(&self) {
+        self.open.segment.log().start_zeros();
     }
 
     /// Changes to a new token. One that is refused does not end the stream, and is tried again when the earlier one is no longer valid.

@@ -126,6 +126,26 @@ fn a_commit_neither_waits_for_the_zeros_after_it_nor_fails_with_them() {
     }
 }
 
+#[test]
+fn zeros_that_are_due_are_written_when_the_connection_starts_them() {
+    let made = records(1);
+    let disk = MachineDisk::default();
+    let place = in_memory(&disk, ONE_FILE);
+    let log = place.begin(&history(&[(1, BASE)]));
+    let path = place.dir.join(&disk.list(&place.dir).unwrap()[0]);
+    let has_zeros = || disk.open(&path, false).unwrap().size().unwrap() > log.hot.bytes_on_disk();
+    // The result does not depend on this, but a missing wake-up shows only if the writer thread sleeps.
+    std::thread::sleep(Duration::from_millis(50));
+    log.hot
+        .write_on_this_thread(|| log.hot.append(batch(epoch(1), BASE, &made)));
+    log.hot.start_zeros();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !has_zeros() {
+        assert!(Instant::now() < deadline, "no zeros were written");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 /// The node is killed after it has created the next file and before the directory was synced. The next process
 /// continues in that file. Its syncs cover the file's content, but not its name.
 #[test]

@@ -1,13 +1,15 @@
 //! Authentication between a node with TLS and its clients, in both directions.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bytes::BytesMut;
 use client::{ClientConfig, Timeouts, Transport, probe};
 use proto::v1;
 use proto::v1::peer_client::PeerClient;
 use storage_service::node::Node;
-use tls::{Tls, TlsError, TlsFiles};
+use tls::{BlockingConnection, Received, Tls, TlsError, TlsFiles};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 use tonic::transport::Endpoint;
 
@@ -132,6 +134,48 @@ async fn a_compute_cannot_speak_as_a_peer() {
         assert_eq!(refused.code(), code, "{name}: {refused}");
     }
     node.stop().await;
+}
+
+/// After a small read, some bytes wait decrypted, some in a part of a TLS record, and some in the buffer below rustls.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_keeps_its_buffered_bytes_when_it_leaves_the_runtime() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let pki = scratch.path();
+    authority(pki);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let mut accepted = tls::incoming(listener, tls(pki, pki, "node"));
+    let mut client = tls::connect(&address, tls(pki, pki, "compute").as_ref())
+        .await
+        .unwrap();
+    let sent = Vec::from_iter((0..300_000).map(|at| (at % 251) as u8));
+    let send = async {
+        client.write_all(&sent).await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut echoed = Vec::new();
+        client.read_to_end(&mut echoed).await.unwrap();
+        echoed
+    };
+    let echo = async {
+        let mut connection = accepted.recv().await.unwrap().connection;
+        let mut received = BytesMut::zeroed(10);
+        connection.read_exact(&mut received).await.unwrap();
+        let mut connection = BlockingConnection::new(connection, &mut received).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let on_own_thread = tokio::task::spawn_blocking(move || {
+            loop {
+                match connection.receive(&mut received)? {
+                    Received::Some => {}
+                    Received::Nothing => connection.wait(deadline)?,
+                    Received::End => break,
+                }
+            }
+            connection.send(&received, deadline)?;
+            connection.close(deadline)
+        });
+        on_own_thread.await.unwrap().unwrap();
+    };
+    assert!(tokio::join!(send, echo).0 == sent);
 }
 
 #[test]
