@@ -199,8 +199,8 @@ impl Worker {
     pub async fn run(mut self) -> anyhow::Result<End> {
         loop {
             worker::reload_configuration_if_asked();
-            self.state.publish_indexed(self.appender.indexed());
             self.take_durability();
+            self.state.publish_indexed(self.appender.indexed());
             let is_news = self.note_writes();
             let has_shipped = !self.is_gathering() && self.ship_written(is_news)?;
             if let Some(fenced) = self.take_renewal()? {
@@ -495,11 +495,8 @@ impl Worker {
         };
         tokio::select! {
             biased;
-            ready = self.wakeup.readable() => {
-                let mut ready = ready?;
-                ready.get_inner().drain();
-                ready.clear_ready();
-            }
+            // Each signal is an event of its own (`EPOLLET`), so the counter need not be read.
+            ready = self.wakeup.readable() => ready?.clear_ready(),
             _ = self.durability.changed() => self.durability.mark_changed(),
             () = renewal::ended(&mut self.renewal) => {}
             () = tokio::time::sleep(longest) => {}

@@ -12,7 +12,7 @@ use proto::v1;
 use tokio::time::Sleep;
 use types::Lsn;
 
-use super::lane::LaneState;
+use super::lane::{LaneState, LogEnds};
 use super::window::Next;
 use super::{Link, Shared, WalBatch, WalSourceError};
 
@@ -30,8 +30,8 @@ pub(super) struct Feed {
     has_greeted: bool,
     /// The unsent remainder of records that are larger than a message.
     rest: Bytes,
-    /// Whether records have been read from the source since [`Feed::give_way`].
-    has_read: bool,
+    /// Whether the last message was deferred, or read from the source.
+    is_behind: bool,
 }
 
 impl Feed {
@@ -46,13 +46,14 @@ impl Feed {
             token: None,
             has_greeted: false,
             rest: Bytes::new(),
-            has_read: false,
+            is_behind: false,
         }
     }
 
-    /// Lets the thread's other work go first after a read from the source, so that commits wait for one read at most.
+    /// Lets the thread's other work go first if the last message is for a segment that is behind. Commits then do not wait
+    /// while it is sent, and for one read from the source at most.
     pub async fn give_way(&mut self) {
-        if std::mem::take(&mut self.has_read) {
+        if std::mem::take(&mut self.is_behind) {
             tokio::task::yield_now().await;
         }
     }
@@ -119,7 +120,7 @@ impl Feed {
             Next::Source { until } => {
                 let max_bytes = max_bytes.min(SOURCE_READ_BYTES);
                 let batch = self.shared.source.read(after, until, max_bytes)?;
-                self.has_read = true;
+                self.is_behind = true;
                 assert!(
                     batch.previous_end == after && batch.end > after && batch.end <= until,
                     "requested WAL from {after} to {until}, but the source returned {} to {}",
@@ -154,13 +155,17 @@ impl Stream for Feed {
             lane.on_told(Lsn(message.vdl), now);
             return Poll::Ready(Some(message));
         }
-        let waiting_bytes = shared.window.lock().end().bytes_since(lane.sent);
+        let log = LogEnds {
+            appended: shared.window.lock().end(),
+            vdl: shared.vdl(),
+        };
         let hedge_at = lane.hedge_at(shared.hedge.lock().due_at(&shared.limits), now);
-        if lane.may_send(waiting_bytes, &shared.limits, now) {
+        if lane.may_send(log, &shared.limits, now) {
             match feed.next_batch(lane.sent, lane.batch_bytes(&shared.limits)) {
                 Ok(None) => lane.on_source(),
                 Ok(Some(batch)) => {
                     lane.on_source();
+                    feed.is_behind |= lane.deferred_until.is_some();
                     lane.on_sent(batch.end, batch.records.len(), now);
                     let message = feed.message(batch);
                     lane.on_told(Lsn(message.vdl), now);

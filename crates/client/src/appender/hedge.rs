@@ -34,7 +34,8 @@ impl Hedge {
 
     /// Returns `None` if everything is durable.
     pub fn due_at(&self, limits: &AppendLimits) -> Option<Instant> {
-        Some(self.waiting_since? + limits.least_hedge.max(2 * self.usual))
+        let patience = (2 * self.usual).min(limits.deferral).max(limits.least_hedge);
+        Some(self.waiting_since? + patience)
     }
 }
 
@@ -58,8 +59,9 @@ mod tests {
     }
 
     #[test]
-    fn the_quorum_is_late_after_twice_its_usual_time() {
+    fn the_quorum_is_late_after_twice_its_usual_time_within_limits() {
         assert_eq!(patience_after(Duration::from_micros(500)), LIMITS.least_hedge);
         assert_eq!(patience_after(Duration::from_micros(4100)).as_millis(), 8);
+        assert_eq!(patience_after(Duration::from_secs(1)), LIMITS.deferral);
     }
 }

@@ -17,6 +17,11 @@ const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// because a record becomes durable only as a whole.
 pub(super) const SLOWEST_BYTES_PER_SECOND: usize = 4 << 20;
 
+/// Of this many late acknowledgements in a row, the last [`TRIAL_MESSAGES`] cause no deferral. A segment that has become faster
+/// than one of the quorum can then take its place.
+const TRIAL_EVERY: u32 = 16;
+const TRIAL_MESSAGES: u32 = 2;
+
 /// The longest latency to record: a minute, in microseconds. Latencies have three significant digits.
 const MAX_LATENCY_US: u64 = 60_000_000;
 
@@ -52,6 +57,13 @@ impl std::fmt::Display for LaneState {
             LaneState::Fenced => "fenced",
         })
     }
+}
+
+/// How far the writer's log reaches.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogEnds {
+    pub appended: Lsn,
+    pub vdl: Lsn,
 }
 
 #[derive(Debug)]
@@ -90,8 +102,10 @@ pub(super) struct Lane {
     pub last_heard_at: Option<Instant>,
     /// Set to send a message without records immediately.
     pub is_heartbeat_due: bool,
-    /// Until when small messages wait, because the segment's last acknowledgement was not needed for the quorum.
+    /// Until when the next message waits, because the segment's last acknowledgement was not needed for the quorum.
     pub deferred_until: Option<Instant>,
+    /// How many acknowledgements in a row were not needed, modulo [`TRIAL_EVERY`].
+    late_acks: u32,
     pub waker: Option<Waker>,
     in_flight: VecDeque<Flight>,
     in_flight_bytes: usize,
@@ -123,6 +137,7 @@ impl Lane {
             last_heard_at: None,
             is_heartbeat_due: false,
             deferred_until: None,
+            late_acks: 0,
             waker: None,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -195,17 +210,53 @@ impl Lane {
     /// Ends a deferral at `due` at the latest. Returns that moment if it is still to come.
     pub fn hedge_at(&mut self, due: Option<Instant>, now: Instant) -> Option<Instant> {
         self.deferred_until.take_if(|_| due.is_some_and(|due| due <= now));
-        due.filter(|_| self.deferred_until > Some(now))
+        due.filter(|_| self.deferred_until.is_some())
     }
 
-    /// Whether another batch may be sent while `waiting_bytes` of log are waiting.
-    pub fn may_send(&self, waiting_bytes: u64, limits: &AppendLimits, now: Instant) -> bool {
-        let most = match waiting_bytes >= limits.pipelined_bytes as u64 && !self.is_full {
+    /// Called for an acknowledgement that moves the SCL. It is late if the quorum was complete without it.
+    pub fn on_progress(&mut self, is_late: bool, limits: &AppendLimits, now: Instant) {
+        let is_deferred = is_late && self.late_acks < TRIAL_EVERY - TRIAL_MESSAGES;
+        self.deferred_until = is_deferred.then(|| now + limits.deferral);
+        self.late_acks = if is_late {
+            (self.late_acks + 1) % TRIAL_EVERY
+        } else {
+            0
+        };
+    }
+
+    /// Called when the VDL has moved, which may end a deferral.
+    pub fn on_durable(&mut self, vdl: Lsn, limits: &AppendLimits, now: Instant) {
+        let log = LogEnds {
+            appended: self.appended,
+            vdl,
+        };
+        if self.deferred_until.is_some() && self.may_send(log, limits, now) {
+            self.wake();
+        }
+    }
+
+    /// Whether another batch may be sent.
+    pub fn may_send(&self, log: LogEnds, limits: &AppendLimits, now: Instant) -> bool {
+        let is_much = log.appended.bytes_since(self.sent) >= limits.pipelined_bytes as u64;
+        let most = match is_much && !self.is_full {
             true => limits.messages_in_flight,
-            false if self.deferred_until > Some(now) => 0,
             false => 1,
         };
-        self.is_greeted && self.in_flight.len() < most && self.in_flight_bytes < limits.bytes_in_flight
+        self.is_greeted
+            && self.in_flight.len() < most
+            && self.in_flight_bytes < limits.bytes_in_flight
+            && !self.is_deferred(log, limits, now)
+    }
+
+    /// A deferral ends after its time, or when there is much to send. While a commit waits for the quorum, both limits are twice as
+    /// high, so that the message usually leaves between two commits. A bulk load defers nothing.
+    fn is_deferred(&self, log: LogEnds, limits: &AppendLimits, now: Instant) -> bool {
+        let (unsent, much) = (log.appended.bytes_since(self.sent), limits.pipelined_bytes as u64);
+        self.deferred_until
+            .is_some_and(|until| match log.appended.bytes_since(log.vdl) {
+                0 => now < until && unsent < much,
+                undurable => undurable < much && now < until + limits.deferral && unsent < 2 * much,
+            })
     }
 
     /// Returns the size of the next batch, which only a single record or appended batch exceeds.
@@ -241,6 +292,7 @@ impl Lane {
         }
         self.ever_sent = self.ever_sent.max(end);
         self.sent = end;
+        self.deferred_until = None;
         self.last_sent_at = Some(now);
     }
 
@@ -295,7 +347,12 @@ impl Lane {
         } else {
             limits.vdl_news
         };
-        let moments = [self.deferred_until, self.last_sent_at.map(|at| at + pause)];
+        let overdue = self.deferred_until.map(|until| until + limits.deferral);
+        let moments = [
+            self.deferred_until,
+            overdue,
+            self.last_sent_at.map(|at| at + pause),
+        ];
         moments
             .into_iter()
             .flatten()
@@ -330,14 +387,30 @@ mod tests {
         ..AppendLimits::DEFAULT
     };
 
+    /// A log that is durable up to its end.
+    fn durable(end: u64) -> LogEnds {
+        LogEnds {
+            appended: Lsn(end),
+            vdl: Lsn(end),
+        }
+    }
+
+    /// A log whose last byte waits for the quorum.
+    fn committing(end: u64) -> LogEnds {
+        LogEnds {
+            appended: Lsn(end),
+            vdl: Lsn(end - 1),
+        }
+    }
+
     #[test]
     fn nothing_is_sent_before_the_segment_says_where_it_stands() {
         let now = Instant::now();
         let mut lane = Lane::new();
         lane.open();
-        assert!(!lane.may_send(1, &LIMITS, now));
+        assert!(!lane.may_send(committing(301), &LIMITS, now));
         lane.on_scl(Lsn(100), now);
-        assert!(lane.may_send(1, &LIMITS, now));
+        assert!(lane.may_send(committing(301), &LIMITS, now));
         assert_eq!(lane.sent, Lsn(100));
     }
 
@@ -349,35 +422,79 @@ mod tests {
         lane.on_scl(Lsn(100), now);
         lane.on_sent(Lsn(200), 100, now);
         assert!(
-            !lane.may_send(1, &LIMITS, now),
+            !lane.may_send(committing(301), &LIMITS, now),
             "little to send waits and becomes more"
         );
-        assert!(lane.may_send(MUCH, &LIMITS, now));
+        assert!(lane.may_send(committing(300 + MUCH), &LIMITS, now));
         lane.on_sent(Lsn(300), 100, now);
-        assert!(!lane.may_send(MUCH, &LIMITS, now));
+        assert!(!lane.may_send(committing(300 + MUCH), &LIMITS, now));
         lane.on_scl(Lsn(250), now + Duration::from_millis(2));
-        assert!(lane.may_send(MUCH, &LIMITS, now));
+        assert!(lane.may_send(committing(300 + MUCH), &LIMITS, now));
         assert_eq!(lane.latency_us.len(), 1);
         assert!(lane.latency_us.max() >= 2000);
+    }
+
+    /// Returns a lane that has the log up to 100, and has acknowledged that late.
+    fn deferred(now: Instant) -> Lane {
+        let mut lane = Lane::new();
+        lane.open();
+        lane.on_scl(Lsn(100), now);
+        lane.on_progress(true, &LIMITS, now);
+        lane
     }
 
     #[test]
     fn a_deferred_segment_waits_unless_there_is_much_to_send_or_the_quorum_is_late() {
         let now = Instant::now();
-        let mut lane = Lane::new();
-        lane.open();
-        lane.on_scl(Lsn(100), now);
-        lane.deferred_until = Some(now + LIMITS.deferral);
-        assert!(!lane.may_send(1, &LIMITS, now));
-        assert!(lane.may_send(MUCH, &LIMITS, now));
+        let mut lane = deferred(now);
+        assert!(!lane.may_send(durable(101), &LIMITS, now));
+        assert!(lane.may_send(durable(100 + MUCH), &LIMITS, now));
         assert_eq!(lane.next_look(&LIMITS, now), now + LIMITS.deferral);
-        assert!(lane.may_send(1, &LIMITS, now + LIMITS.deferral));
+        assert!(lane.may_send(durable(101), &LIMITS, now + LIMITS.deferral));
 
         let late = now + LIMITS.least_hedge;
         assert_eq!(lane.hedge_at(Some(late), now), Some(late));
-        assert!(!lane.may_send(1, &LIMITS, late));
+        assert!(!lane.may_send(committing(101), &LIMITS, late));
         assert_eq!(lane.hedge_at(Some(late), late), None);
-        assert!(lane.may_send(1, &LIMITS, late));
+        assert!(lane.may_send(committing(101), &LIMITS, late));
+    }
+
+    #[test]
+    fn a_deferred_segment_gives_way_to_a_commit_up_to_a_limit_but_not_to_a_load() {
+        let now = Instant::now();
+        let (lane, due) = (deferred(now), now + LIMITS.deferral);
+        assert!(!lane.may_send(committing(100 + MUCH), &LIMITS, due));
+        assert!(lane.may_send(committing(100 + 2 * MUCH), &LIMITS, now));
+        assert_eq!(lane.next_look(&LIMITS, due), due + LIMITS.deferral);
+        assert!(lane.may_send(committing(101), &LIMITS, due + LIMITS.deferral));
+        let load = LogEnds {
+            vdl: Lsn(100),
+            ..durable(100 + MUCH)
+        };
+        assert!(lane.may_send(load, &LIMITS, now));
+    }
+
+    #[test]
+    fn the_end_of_a_commit_wakes_a_deferred_segment_only_if_its_message_is_due() {
+        let now = Instant::now();
+        let mut lane = deferred(now);
+        lane.on_appended(Lsn(200), now);
+        lane.waker = Some(Waker::noop().clone());
+        lane.on_durable(Lsn(200), &LIMITS, now);
+        assert!(lane.waker.is_some());
+        lane.on_durable(Lsn(200), &LIMITS, now + LIMITS.deferral);
+        assert!(lane.waker.is_none());
+    }
+
+    #[test]
+    fn a_segment_that_is_always_late_competes_for_the_quorum_now_and_then() {
+        let now = Instant::now();
+        let mut lane = deferred(now);
+        let trials = (0..3 * TRIAL_EVERY).filter(|_| {
+            lane.on_progress(true, &LIMITS, now);
+            lane.may_send(committing(101), &LIMITS, now)
+        });
+        assert_eq!(trials.count(), 3 * TRIAL_MESSAGES as usize);
     }
 
     #[test]

@@ -52,9 +52,11 @@ pub struct AppendLimits {
     /// Every message costs a sync and two context switches, whatever its size.
     pub pipelined_bytes: usize,
     /// How long such a small message waits for a segment whose last acknowledgement came after the quorum's. The segments that
-    /// formed that quorum never wait, so a commit is delayed only if one of them slows down.
+    /// formed that quorum never wait, so a commit is delayed only if one of them slows down. The message also gives way to
+    /// commits that wait for the quorum, for as long again at most. Now and then it is not deferred, so that a segment can
+    /// return to the quorum.
     pub deferral: Duration,
-    /// The deferral ends early when the quorum takes twice its usual time, and at least this long.
+    /// The deferral ends early when the quorum takes twice its usual time: at least this long, and at most `deferral`.
     pub least_hedge: Duration,
     /// Sending to a segment pauses at this many unacknowledged bytes of records.
     pub bytes_in_flight: usize,
@@ -174,9 +176,13 @@ impl Appender {
         let now = Instant::now();
         self.shared.window.lock().push(batch);
         self.shared.hedge.lock().on_appended(end, now);
+        let mut lowest_scl = end;
         for link in &self.shared.members.borrow().links {
-            link.lane.lock().on_appended(end, now);
+            let mut lane = link.lane.lock();
+            lane.on_appended(end, now);
+            lowest_scl = lowest_scl.min(lane.scl);
         }
+        self.shared.window.lock().release(lowest_scl);
     }
 
     /// Also looks for the members at these addresses from now on. A member is known by its UUID, wherever it is.
@@ -339,12 +345,17 @@ impl Shared {
         let mut lane = link.lane.lock();
         if report.scl > lane.scl {
             let is_late = lane.is_greeted && report.scl <= self.vdl();
-            lane.deferred_until = is_late.then(|| now + self.limits.deferral);
+            lane.on_progress(is_late, &self.limits, now);
         }
         lane.on_scl(report.scl, now);
         drop(lane);
         let moved = self.watermarks.lock().report(link.segment(), report);
         self.publish_vdl(moved);
+        if let Some(vdl) = moved {
+            for link in &self.members.borrow().links {
+                link.lane.lock().on_durable(vdl, &self.limits, now);
+            }
+        }
     }
 
     fn publish_vdl(&self, moved: Option<Lsn>) {

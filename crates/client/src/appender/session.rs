@@ -112,10 +112,11 @@ impl Session {
         let (source, mut sink) = tokio::io::split(connection);
         let mut feed = Feed::open(self.shared.clone(), self.link.clone());
         let sending = async {
-            while let Some(message) = feed.next().await
-                && write_frame(&mut sink, &message).await.is_ok()
-            {
+            while let Some(message) = feed.next().await {
                 feed.give_way().await;
+                if write_frame(&mut sink, &message).await.is_err() {
+                    break;
+                }
             }
             // The replies show why the stream has ended.
             let _ = sink.shutdown().await;

@@ -5,9 +5,9 @@
 //!  source ───┤ batch │ batch │ … │ batch ├──▶ append
 //! ```
 //!
-//! The window is small, and a stream that falls out of it reads from the [`super::WalSource`]. A batch stays until as
-//! many bytes as the window holds have been appended after it. So a record of hundreds of megabytes is in memory once,
-//! not once for each stream.
+//! The window is small, and a stream that falls out of it reads from the [`super::WalSource`]. A batch stays until all
+//! segments have it, or as many bytes as the window holds have been appended after it. So a record of hundreds of megabytes is
+//! in memory once, not once for each stream.
 
 use std::collections::VecDeque;
 
@@ -71,6 +71,13 @@ impl Window {
         {
             self.bytes -= oldest.records.len();
             self.batches.pop_front();
+        }
+    }
+
+    /// Removes the batches that end at or before `scl`, so that the next ones reuse their memory while it is in the processor's cache.
+    pub fn release(&mut self, scl: Lsn) {
+        while let Some(batch) = self.batches.pop_front_if(|batch| batch.end <= scl) {
+            self.bytes -= batch.records.len();
         }
     }
 
@@ -177,6 +184,15 @@ mod tests {
         let window_to = |end| window(50, &[100, 1000, end]);
         assert!(matches!(window_to(1049).next(Lsn(100), 64), Next::Batch(_)));
         assert!(matches!(window_to(1050).next(Lsn(100), 64), Next::Source { .. }));
+    }
+
+    #[test]
+    fn only_batches_that_all_segments_have_are_released() {
+        let mut window = window(1000, &[100, 160, 200, 240]);
+        window.release(Lsn(199));
+        assert_eq!(window.next(Lsn(100), 64), Next::Source { until: Lsn(160) });
+        assert!(matches!(window.next(Lsn(160), 64), Next::Batch(_)));
+        assert_eq!(window.bytes, 80);
     }
 
     #[test]
