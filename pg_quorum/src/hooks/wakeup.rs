@@ -8,9 +8,11 @@
 
 use std::cell::RefCell;
 use std::ffi::c_int;
+use std::time::Instant;
 
 use super::xact;
 use crate::link::backpressure;
+use crate::link::promptness::Promptness;
 use crate::link::urgency::Urgency;
 use crate::pg::elf::{ElfError, MainProgram};
 use crate::pg::patch::Patch;
@@ -19,6 +21,7 @@ use crate::shared::{self, SharedState};
 
 thread_local! {
     static URGENCY: RefCell<Urgency> = const { RefCell::new(Urgency::NEW) };
+    static PROMPTNESS: RefCell<Promptness> = const { RefCell::new(Promptness::NEW) };
 }
 
 type EpollWait = unsafe extern "C-unwind" fn(c_int, *mut libc::epoll_event, c_int, c_int) -> c_int;
@@ -44,16 +47,28 @@ unsafe extern "C-unwind" fn epoll_wait(
     count: c_int,
     timeout: c_int,
 ) -> c_int {
-    if let Some(shared) = shared::try_state() {
-        if xact::is_waiting() {
-            backpressure::note_commit(shared);
-            let age = transactions::own_age();
-            let is_urgent = URGENCY.with_borrow_mut(|urgency| urgency.on_commit(age));
-            shared.wake_for_commit(is_urgent.then(syncrep::awaited_lsn));
-        } else if wait_event::is_waiting_for_lock() {
-            shared.commit_arrivals.add_lock_wait();
-        }
-    }
     // SAFETY: the caller's arguments.
-    unsafe { libc::epoll_wait(set, events, count, timeout) }
+    let sleep = || unsafe { libc::epoll_wait(set, events, count, timeout) };
+    match shared::try_state() {
+        Some(shared) if xact::is_waiting() => wait_for_quorum(shared, sleep),
+        Some(shared) if wait_event::is_waiting_for_lock() => {
+            shared.commit_arrivals.add_lock_wait();
+            sleep()
+        }
+        _ => sleep(),
+    }
+}
+
+/// Tells the link worker of this session's commit, and returns the result of `sleep`. Reading the clock leaves its `errno` alone.
+fn wait_for_quorum(shared: &SharedState, sleep: impl FnOnce() -> c_int) -> c_int {
+    backpressure::note_commit(shared);
+    let (age, began) = (transactions::own_age(), Instant::now());
+    let is_urgent = URGENCY.with_borrow_mut(|urgency| urgency.on_commit(age));
+    if !PROMPTNESS.with_borrow_mut(|promptness| promptness.on_commit(began)) {
+        shared.commit_arrivals.note_not_prompt();
+    }
+    shared.wake_for_commit(is_urgent.then(syncrep::awaited_lsn));
+    let result = sleep();
+    PROMPTNESS.with_borrow_mut(|promptness| promptness.on_woken(began, Instant::now()));
+    result
 }

@@ -2,26 +2,31 @@
 //!
 //! A batch of a few commits takes about as much processor time as one of a single commit. It waits once at most:
 //!
+//! - If round trips are long and the sessions are prompt ([`super::promptness`]), it waits for all of them, because one that misses the
+//!   batch would lose a round trip.
 //! - While all processors are busy, the other sessions lose that time, so fewer batches make commits faster on average. The batch
 //!   waits until three quarters of the sessions wait, for the quorum or for a lock. The others use the processors meanwhile.
 //! - If a processor is free, or the batch has those commits already, it waits for the sessions that have just been woken. Sessions
 //!   that commit in quick succession would otherwise fall into two groups, each of which waits for the other's round trip.
 //!
-//! A batch with an urgent commit ([`super::urgency`]) does not wait.
+//! A batch with an urgent commit ([`super::urgency`]) does not wait, except in the first case.
 
 use std::time::{Duration, Instant};
 
 /// More sessions count as this many. Each commit then bears only a small share of its batch's cost.
 const MOST_SESSIONS: u32 = 16;
-/// The longest wait for most of the sessions: this many round trips, and at most this time.
+/// Round trips count as long once this many in a row have taken at least this time. On a busy machine, single ones often do.
+const LONG_IN_A_ROW: u32 = 32;
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(1);
+/// The longest wait for most or all of the sessions: this many round trips, and at most this time.
 const ROUND_TRIPS_FOR_MOST: u32 = 2;
 const LONGEST_FOR_MOST: Duration = Duration::from_millis(3);
 /// The longest wait for the woken sessions. It is also never longer than the round trip that it is meant to save.
 const LONGEST_FOR_WOKEN: Duration = Duration::from_millis(1);
-/// A wait for the woken sessions earns one credit if they arrive, and costs this many if they do not.
+/// A wait earns one credit if they arrive, and costs this many if they do not.
 const COST_OF_MISS: u32 = 2;
 const MOST_CREDITS: u32 = 32;
-/// How many batches do not wait for the woken sessions when the credits are used up.
+/// How many batches skip a kind of wait when its credits are used up.
 const PAUSE_BATCHES: u32 = 32;
 
 /// The end of a delay, whichever comes first.
@@ -29,6 +34,33 @@ const PAUSE_BATCHES: u32 = 32;
 pub struct Expected {
     pub count: u32,
     pub until: Instant,
+}
+
+/// Pauses a kind of wait that is often in vain.
+#[derive(Debug, Default)]
+struct Credits {
+    left: u32,
+    pause: u32,
+}
+
+impl Credits {
+    fn is_paused(&self) -> bool {
+        self.pause > 0
+    }
+
+    fn on_batch(&mut self) {
+        self.pause = self.pause.saturating_sub(1);
+    }
+
+    fn on_waited(&mut self, have_arrived: bool) {
+        self.left = match have_arrived {
+            true => (self.left + 1).min(MOST_CREDITS),
+            false => self.left.saturating_sub(COST_OF_MISS),
+        };
+        if self.left == 0 {
+            self.pause = PAUSE_BATCHES;
+        }
+    }
 }
 
 /// Each `count` in this module is a value of [`crate::shared::CommitArrivals::count`].
@@ -39,10 +71,12 @@ pub struct CommitDelay {
     /// The count when the last batch left.
     shipped: u32,
     round_trip: Duration,
+    /// How many round trips have been long since the last short one.
+    long_round_trips: u32,
     /// When the sessions that were woken last will have committed again.
     woken: Option<Expected>,
-    credits: u32,
-    pause: u32,
+    credits_for_woken: Credits,
+    credits_for_all: Credits,
 }
 
 impl CommitDelay {
@@ -58,11 +92,37 @@ impl CommitDelay {
             self.sessions = self.sessions.max(waiting).min(MOST_SESSIONS);
         }
         self.round_trip = latency;
-        self.pause = self.pause.saturating_sub(1);
-        self.woken = (self.pause == 0).then(|| Expected {
+        self.long_round_trips = match latency >= LONG_ROUND_TRIP {
+            true => self.long_round_trips.saturating_add(1),
+            false => 0,
+        };
+        self.credits_for_woken.on_batch();
+        self.credits_for_all.on_batch();
+        self.woken = (!self.credits_for_woken.is_paused()).then(|| Expected {
             count: count.wrapping_add(sessions),
             until: now + latency.min(LONGEST_FOR_WOKEN),
         });
+    }
+
+    /// Calls `wait` if the next batch should wait for all sessions, which must be prompt. Returns false if it should not, and
+    /// [`Self::delay`] then decides.
+    pub fn delay_for_all(&mut self, count: u32, now: Instant, wait: impl FnOnce(Expected) -> bool) -> bool {
+        // More sessions may have been woken than `sessions` counts.
+        let all = match self.woken.filter(|woken| now < woken.until) {
+            Some(woken) if self.sessions == MOST_SESSIONS => {
+                woken.count.wrapping_sub(self.shipped).max(MOST_SESSIONS)
+            }
+            _ => self.sessions,
+        };
+        let should_wait = self.long_round_trips >= LONG_IN_A_ROW
+            && !self.credits_for_all.is_paused()
+            && all > count.wrapping_sub(self.shipped).max(1);
+        if should_wait {
+            self.woken = None;
+            let have_arrived = self.wait_for_sessions(all, now, wait);
+            self.credits_for_all.on_waited(have_arrived);
+        }
+        should_wait
     }
 
     /// Calls `wait` if the next batch should wait. That returns whether the sessions have arrived in time. `is_busy` takes a system
@@ -77,23 +137,28 @@ impl CommitDelay {
         let woken = self.woken.take().filter(|woken| now < woken.until);
         let most = self.sessions * 3 / 4;
         if most > count.wrapping_sub(self.shipped).max(1) && is_busy() {
-            let have_arrived = wait(Expected {
-                count: self.shipped.wrapping_add(most),
-                until: now + (self.round_trip * ROUND_TRIPS_FOR_MOST).min(LONGEST_FOR_MOST),
-            });
-            if !have_arrived {
-                // They may have left.
-                self.sessions /= 2;
-            }
+            self.wait_for_sessions(most, now, wait);
         } else if let Some(woken) = woken {
-            self.credits = match wait(woken) {
-                true => (self.credits + 1).min(MOST_CREDITS),
-                false => self.credits.saturating_sub(COST_OF_MISS),
-            };
-            if self.credits == 0 {
-                self.pause = PAUSE_BATCHES;
-            }
+            self.credits_for_woken.on_waited(wait(woken));
         }
+    }
+
+    /// Waits until `sessions` have arrived since the last batch. Returns whether they have.
+    fn wait_for_sessions(
+        &mut self,
+        sessions: u32,
+        now: Instant,
+        wait: impl FnOnce(Expected) -> bool,
+    ) -> bool {
+        let have_arrived = wait(Expected {
+            count: self.shipped.wrapping_add(sessions),
+            until: now + (self.round_trip * ROUND_TRIPS_FOR_MOST).min(LONGEST_FOR_MOST),
+        });
+        if !have_arrived {
+            // They may have left.
+            self.sessions /= 2;
+        }
+        have_arrived
     }
 }
 
@@ -136,6 +201,37 @@ mod tests {
         assert_eq!(wanted(3, 1, MS, BUSY), Some(3));
         assert_eq!(wanted(2, 6, MS, BUSY), None);
         assert_eq!(wanted(500, 1, MS, BUSY), Some(12));
+    }
+
+    /// Returns the counts that 320 batches wait for, each after one that has woken `sessions`, while two more were waiting.
+    fn waits_for_all(sessions: u32, latency: impl Fn(u32) -> Duration, have_arrived: bool) -> Vec<u32> {
+        let (mut delay, now) = (CommitDelay::default(), Instant::now());
+        let mut counts = Vec::new();
+        for batch in 0..320 {
+            delay.on_released(2, sessions, latency(batch), now);
+            delay.delay_for_all(2, now, |expected| {
+                counts.push(expected.count);
+                have_arrived
+            });
+        }
+        counts
+    }
+
+    #[test]
+    fn a_batch_waits_for_all_sessions_only_if_no_recent_round_trip_was_short() {
+        assert_eq!(waits_for_all(6, |_| 2 * MS, true), [8; 289]);
+        let now_and_then_short = |batch| if batch % 20 == 0 { MS / 2 } else { 2 * MS };
+        assert!(waits_for_all(6, now_and_then_short, true).is_empty());
+    }
+
+    #[test]
+    fn a_wait_for_all_sessions_does_not_split_a_crowd() {
+        assert_eq!(waits_for_all(62, |_| 2 * MS, true)[0], 64);
+    }
+
+    #[test]
+    fn few_batches_wait_for_all_sessions_if_these_do_not_come() {
+        assert_eq!(waits_for_all(6, |_| 5 * MS, false).len(), 10);
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod local_wal;
 pub mod log_limits;
 mod lost_writes;
 mod pages;
+pub mod promptness;
 mod quorum_watch;
 mod read_point;
 mod renewal;

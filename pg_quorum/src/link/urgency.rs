@@ -1,4 +1,4 @@
-//! Which commits do not wait for others to join their batch. No I/O, no clock.
+//! Which commits do not wait for others to join their batch, unless it waits for all sessions. No I/O, no clock.
 //!
 //! A transaction that has taken much longer than its session's usual ones has often waited for a row lock, and others may wait for it
 //! in turn. Every delay of its batch would then add to the slowest transactions. Such commits are rare, so batches stay large.

@@ -17,7 +17,7 @@ use types::Lsn;
 use super::LinkSettings;
 use super::backends_rounds::BackendsRounds;
 use super::backpressure::Backpressure;
-use super::commit_delay::CommitDelay;
+use super::commit_delay::{CommitDelay, Expected};
 use super::local_wal::{LocalWal, LocalWalReader};
 use super::lost_writes::{self, LostWrites};
 use super::quorum_watch::{QuorumWatch, Undurable};
@@ -293,18 +293,24 @@ impl Worker {
     /// Delays a small batch if more commits are about to join it. This blocks the runtime, whose timers are too coarse.
     fn wait_for_commits(&mut self) {
         let (arrivals, shipped) = (&self.state.commit_arrivals, self.reader.end());
-        if arrivals.has_urgent(shipped) {
-            return;
+        let (count, now) = (arrivals.count(), Instant::now());
+        let wait = |expected: Expected, urgent_after| {
+            shared::add(&self.state.counters.batches_delayed, 1);
+            arrivals.wait_for(expected.count, urgent_after, expected.until)
+        };
+        let has_waited = self.in_flight.is_empty()
+            && arrivals.are_prompt()
+            && self
+                .commit_delay
+                .delay_for_all(count, now, |expected| wait(expected, None));
+        if !has_waited && !arrivals.has_urgent(shipped) {
+            self.commit_delay.delay(
+                count,
+                now,
+                || self.in_flight.is_empty() && self.run_queue.is_full(),
+                |expected| wait(expected, Some(shipped)),
+            );
         }
-        self.commit_delay.delay(
-            arrivals.count(),
-            Instant::now(),
-            || self.in_flight.is_empty() && self.run_queue.is_full(),
-            |expected| {
-                shared::add(&self.state.counters.batches_delayed, 1);
-                arrivals.wait_for(expected.count, shipped, expected.until)
-            },
-        );
     }
 
     /// Publishes the VDL if it has moved, and wakes the commits below it.

@@ -10,6 +10,9 @@ use types::Lsn;
 
 use crate::pg::futex;
 
+/// The sessions count as prompt after this many commits in a row from prompt ones.
+const PROMPT_IN_A_ROW: u32 = 16;
+
 #[derive(Debug, Default)]
 pub struct CommitArrivals {
     count: AtomicU32,
@@ -18,6 +21,8 @@ pub struct CommitArrivals {
     wanted: AtomicU32,
     /// The end of the last commit that must not wait for others.
     urgent: AtomicU64,
+    /// The value of `commits` when a session that is not prompt last committed.
+    not_prompt_at: AtomicU32,
 }
 
 impl CommitArrivals {
@@ -51,17 +56,31 @@ impl CommitArrivals {
         }
     }
 
+    /// Notes that a session that is not prompt (`link::promptness`) is about to commit.
+    pub fn note_not_prompt(&self) {
+        self.not_prompt_at.store(self.commits(), Ordering::Relaxed);
+    }
+
+    /// Whether all recent commits came from prompt sessions.
+    pub fn are_prompt(&self) -> bool {
+        let not_prompt_at = self.not_prompt_at.load(Ordering::Relaxed);
+        self.commits().wrapping_sub(not_prompt_at) > PROMPT_IN_A_ROW
+    }
+
     /// Whether an urgent commit ends after `shipped`.
     pub fn has_urgent(&self, shipped: Lsn) -> bool {
         self.urgent.load(Ordering::SeqCst) > shipped.0
     }
 
-    /// Sleeps until the count has reached `wanted`, or an urgent commit ends after `shipped`. Returns false if `until` comes first.
-    pub fn wait_for(&self, wanted: u32, shipped: Lsn, until: Instant) -> bool {
+    /// Sleeps until the count has reached `wanted`, or an urgent commit ends after `urgent_after`, if that is given. Returns false if
+    /// `until` comes first.
+    pub fn wait_for(&self, wanted: u32, urgent_after: Option<Lsn>, until: Instant) -> bool {
         self.wanted.store(wanted, Ordering::SeqCst);
         loop {
             let count = self.count();
-            if count.wrapping_sub(wanted).cast_signed() >= 0 || self.has_urgent(shipped) {
+            if count.wrapping_sub(wanted).cast_signed() >= 0
+                || urgent_after.is_some_and(|lsn| self.has_urgent(lsn))
+            {
                 return true;
             }
             let Some(left) = until.checked_duration_since(Instant::now()) else {
@@ -84,7 +103,7 @@ mod tests {
     fn ends_the_wait(patience: Duration, arrive: fn(&CommitArrivals)) -> bool {
         let (arrivals, until) = (CommitArrivals::default(), Instant::now() + patience);
         std::thread::scope(|scope| {
-            let worker = scope.spawn(|| arrivals.wait_for(2, SHIPPED, until));
+            let worker = scope.spawn(|| arrivals.wait_for(2, Some(SHIPPED), until));
             // The result does not depend on this, but a missing wake-up shows only if the worker sleeps.
             std::thread::sleep(Duration::from_millis(20));
             arrive(&arrivals);
@@ -107,5 +126,25 @@ mod tests {
         assert!(ends_the_wait(long, |it| it.add_commit(Some(Lsn(101)))));
         assert!(!ends_the_wait(short, |it| it.add_commit(Some(SHIPPED))));
         assert!(!ends_the_wait(short, |it| it.add_commit(None)));
+    }
+
+    #[test]
+    fn a_wait_for_all_sessions_ignores_urgent_commits() {
+        let arrivals = CommitArrivals::default();
+        arrivals.add_commit(Some(Lsn(101)));
+        assert!(!arrivals.wait_for(2, None, Instant::now()));
+    }
+
+    #[test]
+    fn one_session_that_is_not_prompt_counts_for_several_commits() {
+        let arrivals = CommitArrivals::default();
+        for _ in 0..2 {
+            arrivals.note_not_prompt();
+            for _ in 0..=PROMPT_IN_A_ROW {
+                assert!(!arrivals.are_prompt());
+                arrivals.add_commit(None);
+            }
+            assert!(arrivals.are_prompt());
+        }
     }
 }

@@ -378,7 +378,7 @@ impl HotLog {
     }
 
     /// Calls `append`, and then writes and syncs what it has queued, unless that is much or a write is in progress. The caller
-    /// must hold no lock that the observer takes.
+    /// must hold no lock that the observer takes, and should call [`Self::start_zeros`] after its acknowledgement.
     pub fn write_on_this_thread<T>(&self, append: impl FnOnce() -> T) -> T {
         let _abort = AbortOnPanic;
         self.queue.lock().volunteers += 1;

@@ -30,8 +30,8 @@ pub(super) struct Feed {
     has_greeted: bool,
     /// The unsent remainder of records that are larger than a message.
     rest: Bytes,
-    /// Whether the last message was deferred, or read from the source.
-    is_behind: bool,
+    /// Whether the last message was deferred or read from the source, so that commits probably do not need it.
+    may_wait: bool,
 }
 
 impl Feed {
@@ -46,14 +46,14 @@ impl Feed {
             token: None,
             has_greeted: false,
             rest: Bytes::new(),
-            is_behind: false,
+            may_wait: false,
         }
     }
 
-    /// Lets the thread's other work go first if the last message is for a segment that is behind. Commits then do not wait
+    /// Lets the thread's other work go first if the last message may wait. Commits then do not wait
     /// while it is sent, and for one read from the source at most.
     pub async fn give_way(&mut self) {
-        if std::mem::take(&mut self.is_behind) {
+        if std::mem::take(&mut self.may_wait) {
             tokio::task::yield_now().await;
         }
     }
@@ -120,7 +120,7 @@ impl Feed {
             Next::Source { until } => {
                 let max_bytes = max_bytes.min(SOURCE_READ_BYTES);
                 let batch = self.shared.source.read(after, until, max_bytes)?;
-                self.is_behind = true;
+                self.may_wait = true;
                 assert!(
                     batch.previous_end == after && batch.end > after && batch.end <= until,
                     "requested WAL from {after} to {until}, but the source returned {} to {}",
@@ -165,7 +165,7 @@ impl Stream for Feed {
                 Ok(None) => lane.on_source(),
                 Ok(Some(batch)) => {
                     lane.on_source();
-                    feed.is_behind |= lane.deferred_until.is_some();
+                    feed.may_wait |= lane.deferred_until.is_some();
                     lane.on_sent(batch.end, batch.records.len(), now);
                     let message = feed.message(batch);
                     lane.on_told(Lsn(message.vdl), now);
