@@ -23,7 +23,7 @@ const ROUND_TRIPS_FOR_MOST: u32 = 2;
 const LONGEST_FOR_MOST: Duration = Duration::from_millis(3);
 /// The longest wait for the woken sessions. It is also never longer than the round trip that it is meant to save.
 const LONGEST_FOR_WOKEN: Duration = Duration::from_millis(1);
-/// A wait earns one credit if they arrive, and costs this many if they do not.
+/// A wait earns one credit if the sessions arrive, and costs this many if they do not.
 const COST_OF_MISS: u32 = 2;
 const MOST_CREDITS: u32 = 32;
 /// How many batches skip a kind of wait when its credits are used up.
