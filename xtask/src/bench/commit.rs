@@ -24,7 +24,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     } else {
         &MANY_CLIENTS
     };
-    scale_up(bench, figures, &comparison, "disk", clients)?;
+    scale_up(figures, &comparison, "disk", clients)?;
     let plot = Plot {
         title: "TPC-B, disk, 8 clients: latency",
         x: "percentile",
@@ -48,7 +48,7 @@ pub fn on_tmpfs(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         ..Conditions::default()
     };
     let comparison = Comparison::filled(bench, &[Peer::Stock, Peer::Receivers], conditions)?;
-    scale_up(bench, figures, &comparison, "tmpfs", &CLIENTS)
+    scale_up(figures, &comparison, "tmpfs", &CLIENTS)
 }
 
 pub fn with_delay(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
@@ -58,31 +58,19 @@ pub fn with_delay(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             ..Conditions::default()
         };
         let comparison = Comparison::filled(bench, &[Peer::Receivers], conditions)?;
-        scale_up(
-            bench,
-            figures,
-            &comparison,
-            &format!("delay_{delay_us}_us"),
-            &CLIENTS,
-        )?;
+        scale_up(figures, &comparison, &format!("delay_{delay_us}_us"), &CLIENTS)?;
     }
     Ok(())
 }
 
-fn scale_up(
-    bench: &Bench<'_>,
-    figures: &mut Figures,
-    comparison: &Comparison,
-    place: &str,
-    clients: &[u32],
-) -> Result<()> {
+fn scale_up(figures: &mut Figures, comparison: &Comparison, place: &str, clients: &[u32]) -> Result<()> {
     let mut curves = vec![Vec::new(); comparison.rigs.len()];
     for &clients in clients {
-        let medians = comparison.measure(
+        let medians = comparison.measure_throughput(
             figures,
             &format!("commit_{place}_{clients}_clients"),
-            "tps",
-            |_, rig| Ok(pgbench(&rig.server, clients, bench.options.seconds)?.tps),
+            clients,
+            |server, seconds| Ok(pgbench(server, clients, seconds)?.tps),
         )?;
         for (curve, tps) in curves.iter_mut().zip(medians) {
             curve.push((f64::from(clients), tps));

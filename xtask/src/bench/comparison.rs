@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::Stdio;
 
 use anyhow::{Context, Result};
+use deployment::Server;
 
 use super::figure::{Figures, median};
 use super::kernel::wait_until_quiet;
@@ -12,10 +13,14 @@ use super::psql::{fill, psql_command};
 use super::setup::{Bench, Rig};
 use crate::report;
 
+/// A turn lasts a second longer for this many clients, because the first transactions of a session are slow.
+const CLIENTS_PER_SECOND: u32 = 32;
+
 pub struct Comparison {
     /// pg_quorum comes first.
     pub rigs: Vec<(Peer, Rig)>,
     rounds: u32,
+    seconds: u32,
 }
 
 /// Returns pg_quorum, those of `others` that are chosen, and the baseline if there is one.
@@ -38,6 +43,7 @@ impl Comparison {
         Ok(Comparison {
             rigs: rigs.collect::<Result<_>>()?,
             rounds: bench.options.rounds,
+            seconds: bench.options.seconds,
         })
     }
 
@@ -60,15 +66,35 @@ impl Comparison {
         unit: &str,
         mut run: impl FnMut(Peer, &Rig) -> Result<f64>,
     ) -> Result<Vec<f64>> {
-        let peers: Vec<Peer> = self.rigs.iter().map(|(peer, _)| *peer).collect();
-        in_turns(&peers, self.rounds, figures, name, unit, |index| {
-            run(peers[index], &self.rigs[index].1)
+        in_turns(&self.peers(), self.rounds, figures, name, unit, |index| {
+            let (peer, rig) = &self.rigs[index];
+            run(*peer, rig)
         })
+    }
+
+    /// Like [`Self::measure`], for the transactions a second of a load that `run` applies for the given seconds. The time of all rounds is
+    /// divided into shorter ones, within which the machine's speed drifts less.
+    pub fn measure_throughput(
+        &self,
+        figures: &mut Figures,
+        name: &str,
+        clients: u32,
+        mut run: impl FnMut(&Server, u32) -> Result<f64>,
+    ) -> Result<Vec<f64>> {
+        let seconds = self.seconds.min(1 + clients / CLIENTS_PER_SECOND).max(1);
+        let rounds = self.rounds * self.seconds / seconds;
+        in_turns(&self.peers(), rounds, figures, name, "tps", |index| {
+            run(&self.rigs[index].1.server, seconds)
+        })
+    }
+
+    fn peers(&self) -> Vec<Peer> {
+        self.rigs.iter().map(|(peer, _)| *peer).collect()
     }
 }
 
 /// Calls `run` with the index of each peer in each round, and reports the first peer's ratios to the others. Returns each
-/// peer's median.
+/// peer's median. Every other round has the reverse order, so that a drift favors no peer.
 pub fn in_turns(
     peers: &[Peer],
     rounds: u32,
@@ -78,11 +104,13 @@ pub fn in_turns(
     mut run: impl FnMut(usize) -> Result<f64>,
 ) -> Result<Vec<f64>> {
     let mut values = vec![Vec::new(); peers.len()];
+    let mut order = Vec::from_iter(0..peers.len());
     for _ in 0..rounds {
-        for (index, values) in values.iter_mut().enumerate() {
+        for &index in &order {
             wait_until_quiet()?;
-            values.push(run(index)?);
+            values[index].push(run(index)?);
         }
+        order.reverse();
     }
     for (peer, theirs) in peers.iter().zip(&values).skip(1) {
         figures.compare_rounds(

@@ -59,7 +59,7 @@ pub fn report(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         (
             "runs",
             format!(
-                "{} rounds of {} s, scale {}, prepared statements over TCP",
+                "{} rounds of {} s, which comparisons of throughput divide into shorter ones; scale {}, prepared statements over TCP",
                 options.rounds, options.seconds, options.scale
             ),
         ),

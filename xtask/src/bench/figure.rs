@@ -20,6 +20,9 @@ pub struct Figure<'a> {
     pub ratio: Option<f64>,
     /// The lowest and the highest ratio of any round.
     pub spread: Option<[f64; 2]>,
+    /// The 95 % confidence interval of `ratio`. It takes six rounds.
+    pub interval: Option<[f64; 2]>,
+    pub rounds: Option<usize>,
     pub unit: &'a str,
     pub postgres: Option<PgMajor>,
 }
@@ -119,6 +122,8 @@ impl Figures {
             ratio: ratio.map(rounded),
             spread: (ratios.len() > 1)
                 .then(|| [0, 100].map(|percent| rounded(quantile(&mut ratios, percent)))),
+            interval: interval_of_median(&mut ratios).map(|ends| ends.map(rounded)),
+            rounds: Some(ratios.len()),
             unit,
             postgres: self.postgres,
         })?;
@@ -166,6 +171,8 @@ impl Figures {
             peer: None,
             ratio: None,
             spread: None,
+            interval: None,
+            rounds: None,
             unit,
             postgres: self.postgres,
         })
@@ -186,13 +193,29 @@ fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 
-/// Returns the middle value, or the lower of the two middle values.
+/// Returns the middle value, or the mean of the two middle values.
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
-    values
-        .get(values.len().saturating_sub(1) / 2)
-        .copied()
-        .unwrap_or(0.0)
+    match values.len() {
+        0 => 0.0,
+        count => values[(count - 1) / 2].midpoint(values[count / 2]),
+    }
+}
+
+/// Returns the two values between which the true median lies with a confidence of at least 95 %, if there are enough. This inverts the
+/// sign test: it assumes independent values, but no distribution.
+fn interval_of_median(values: &mut [f64]) -> Option<[f64; 2]> {
+    values.sort_by(f64::total_cmp);
+    let count = values.len();
+    // The chances that exactly, and at most, `below` values are below the median. The logarithm avoids an underflow.
+    let (mut log_exactly, mut at_most) = (count as f64 * 0.5f64.ln(), 0.0);
+    let is_unlikely = |&below: &usize| {
+        at_most += log_exactly.exp();
+        log_exactly += ((count - below) as f64 / (below + 1) as f64).ln();
+        at_most <= 0.025
+    };
+    let left_out = (0..count).take_while(is_unlikely).last()?;
+    Some([values[left_out], values[count - 1 - left_out]])
 }
 
 /// Returns the lowest value that is at or above `percent` percent of all values.
@@ -209,7 +232,18 @@ mod tests {
     #[test]
     fn the_median_is_the_middle_one() {
         assert_eq!(median(vec![3.0, 1.0, 2.0]), 2.0);
-        assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), 2.0);
+        assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), 2.5);
         assert_eq!(median(Vec::new()), 0.0);
+    }
+
+    #[test]
+    fn the_interval_of_the_median_has_the_ranks_of_the_sign_test() {
+        let ranks = |count: u32| interval_of_median(&mut Vec::from_iter((1..=count).rev().map(f64::from)));
+        assert_eq!(ranks(0), None);
+        assert_eq!(ranks(5), None);
+        assert_eq!(ranks(6), Some([1.0, 6.0]));
+        assert_eq!(ranks(12), Some([3.0, 10.0]));
+        assert_eq!(ranks(100), Some([40.0, 61.0]));
+        assert_eq!(ranks(2000), Some([956.0, 1045.0]));
     }
 }

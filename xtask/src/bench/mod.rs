@@ -81,7 +81,7 @@ pub struct BenchOptions {
     /// Also append the figures to this file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Run pgbench for this many seconds at a time.
+    /// Run pgbench for this many seconds at a time. The comparison with peers divides them into shorter rounds.
     #[arg(long, default_value_t = 4, default_value_if("quick", "true", "2"))]
     seconds: u32,
     /// Repeat each kind of run this many times, alternating, and report the median.

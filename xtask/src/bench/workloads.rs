@@ -36,16 +36,16 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         Conditions::default(),
     )?;
     for builtin in ["simple-update", "select-only"] {
-        comparison.measure(figures, &builtin.replace('-', "_"), "tps", |_, rig| {
-            Ok(script(&rig.server, builtin, CLIENTS, options.seconds)?.tps)
+        comparison.measure_throughput(figures, &builtin.replace('-', "_"), CLIENTS, |server, seconds| {
+            Ok(script(server, builtin, CLIENTS, seconds)?.tps)
         })?;
     }
     for (_, rig) in &comparison.rigs {
-        sysbench(bench, &rig.server, "oltp_read_write", "prepare")?;
+        sysbench(bench, &rig.server, "oltp_read_write", &["prepare"])?;
     }
     for test in ["oltp_write_only", "oltp_read_write", "oltp_point_select"] {
-        comparison.measure(figures, test, "tps", |_, rig| {
-            let output = sysbench(bench, &rig.server, test, "run")?;
+        comparison.measure_throughput(figures, test, CLIENTS, |server, seconds| {
+            let output = sysbench(bench, server, test, &[&format!("--time={seconds}"), "run"])?;
             transactions_per_second(&output).with_context(|| format!("sysbench printed {output}"))
         })?;
     }
@@ -123,7 +123,7 @@ fn prepare_load(bench: &Bench<'_>, server: &Server) -> Result<(String, u32)> {
     Ok((format!("BEGIN; {copies} COMMIT"), times * INPUT_MB))
 }
 
-fn sysbench(bench: &Bench<'_>, server: &Server, test: &str, step: &str) -> Result<String> {
+fn sysbench(bench: &Bench<'_>, server: &Server, test: &str, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("sysbench");
     command.args([
         test,
@@ -137,9 +137,8 @@ fn sysbench(bench: &Bench<'_>, server: &Server, test: &str, step: &str) -> Resul
         format!("--pgsql-port={}", server.port),
         format!("--table-size={}", bench.options.scale * SYSBENCH_ROWS),
         format!("--threads={CLIENTS}"),
-        format!("--time={}", bench.options.seconds),
     ]);
-    capture(command.arg(step))
+    capture(command.args(arguments))
 }
 
 /// Reads the line `transactions: 5000 (999.50 per sec.)`.
