@@ -127,7 +127,7 @@ pub fn in_turns(
 }
 
 /// Commits every few seconds. Nodes that are idle build pages, which would take processor time from a peer's turn.
-fn keep_awake(rig: &mut Rig) -> Result<()> {
+pub fn keep_awake(rig: &mut Rig) -> Result<()> {
     let mut psql = psql_command(&rig.server, "postgres")
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

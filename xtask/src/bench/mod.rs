@@ -46,6 +46,7 @@ mod training;
 mod wire;
 mod workloads;
 
+use std::ops::Range;
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -60,7 +61,7 @@ use crate::{report, setup as machine};
 
 #[derive(Args, Clone)]
 pub struct BenchOptions {
-    /// Run these benchmarks [default: the comparison with peers, from commit to steady]. See docs/performance.md.
+    /// Run these benchmarks [default: the comparison with peers, from ddl to steady]. See docs/performance.md.
     #[arg(value_parser = BENCHMARKS.map(|(name, _)| name))]
     names: Vec<String>,
     /// Make the runs shorter and the tables smaller, and by default run only commit, commit-tmpfs and where.
@@ -146,17 +147,19 @@ pub struct BenchOptions {
 
 type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 
-/// How many of the first benchmarks run if none is named: with `--quick`, and without.
-const QUICK: usize = 3;
-const USUAL: usize = 9;
+/// The benchmarks that run if none is named: with `--quick`, and without.
+const QUICK: Range<usize> = 1..4;
+const USUAL: Range<usize> = 0..9;
 
 const BENCHMARKS: [(&str, Benchmark); 38] = [
+    // This comes before any deployment is removed. On ext4 without a journal, creating a file is slow for a minute or more near
+    // those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect one peer and not the other.
+    ("ddl", workloads::ddl),
     ("commit", commit::run),
     ("commit-tmpfs", commit::on_tmpfs),
     ("where", processor_time::of_a_transaction),
     ("commit-delay", commit::with_delay),
     ("workloads", workloads::run),
-    ("ddl", workloads::ddl),
     ("copy", workloads::copy),
     ("idle", processor_time::when_idle),
     ("steady", steady::run),
@@ -204,7 +207,9 @@ pub fn bench(options: &BenchOptions) -> Result<()> {
     }
     let unnamed = if options.quick { QUICK } else { USUAL };
     for (index, (name, run)) in BENCHMARKS.into_iter().enumerate() {
-        if options.names.is_empty() && index < unnamed || options.names.iter().any(|chosen| chosen == name) {
+        if options.names.is_empty() && unnamed.contains(&index)
+            || options.names.iter().any(|chosen| chosen == name)
+        {
             for bench in &benches {
                 report::step(&format!(
                     "Benchmark {name} on PostgreSQL {}",

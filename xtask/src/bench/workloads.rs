@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use deployment::{Server, capture};
 
-use super::comparison::{Comparison, in_turns, lineup};
+use super::comparison::{Comparison, in_turns, keep_awake, lineup};
 use super::figure::Figures;
 use super::kernel::require_free;
 use super::peers::{Conditions, Peer};
@@ -63,7 +63,10 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
 
 /// Creates tables with a primary key, each in a transaction of its own.
 pub fn ddl(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let comparison = Comparison::start(bench, &[Peer::Stock], Conditions::default())?;
+    let mut comparison = Comparison::start(bench, &[Peer::Stock], Conditions::default())?;
+    for (_, rig) in &mut comparison.rigs {
+        keep_awake(rig)?;
+    }
     let create = format!(
         "DO $$ BEGIN FOR i IN 1..{TABLES} LOOP \
          EXECUTE format('CREATE TABLE t%s (id int PRIMARY KEY, value text)', txid_current()); COMMIT; END LOOP; END $$"
