@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result};
 use deployment::Server;
+use rand::seq::SliceRandom;
 
 use super::figure::{Figures, median};
 use super::kernel::wait_until_quiet;
@@ -82,7 +83,7 @@ impl Comparison {
         mut run: impl FnMut(&Server, u32) -> Result<f64>,
     ) -> Result<Vec<f64>> {
         let seconds = self.seconds.min(1 + clients / CLIENTS_PER_SECOND).max(1);
-        let rounds = self.rounds * self.seconds / seconds;
+        let rounds = (self.rounds * self.seconds).div_ceil(seconds);
         in_turns(&self.peers(), rounds, figures, name, "tps", |index| {
             run(&self.rigs[index].1.server, seconds)
         })
@@ -94,7 +95,7 @@ impl Comparison {
 }
 
 /// Calls `run` with the index of each peer in each round, and reports the first peer's ratios to the others. Returns each
-/// peer's median. Every other round has the reverse order, so that a drift favors no peer.
+/// peer's median. Each round has a random order, because a turn may slow the next one.
 pub fn in_turns(
     peers: &[Peer],
     rounds: u32,
@@ -106,11 +107,11 @@ pub fn in_turns(
     let mut values = vec![Vec::new(); peers.len()];
     let mut order = Vec::from_iter(0..peers.len());
     for _ in 0..rounds {
+        order.shuffle(&mut rand::rng());
         for &index in &order {
             wait_until_quiet()?;
             values[index].push(run(index)?);
         }
-        order.reverse();
     }
     for (peer, theirs) in peers.iter().zip(&values).skip(1) {
         figures.compare_rounds(

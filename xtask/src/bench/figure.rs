@@ -18,9 +18,11 @@ pub struct Figure<'a> {
     pub ours: f64,
     pub peer: Option<f64>,
     pub ratio: Option<f64>,
+    /// Unlike the median of the rounds' ratios, this includes stalls that affect only a few rounds.
+    pub ratio_of_means: Option<f64>,
     /// The lowest and the highest ratio of any round.
     pub spread: Option<[f64; 2]>,
-    /// The 95 % confidence interval of `ratio`. It takes six rounds.
+    /// The 95 % confidence interval of `ratio`, if the rounds are independent. It takes six of them.
     pub interval: Option<[f64; 2]>,
     pub rounds: Option<usize>,
     pub unit: &'a str,
@@ -120,6 +122,8 @@ impl Figures {
             ours: rounded(median(ours.to_vec())),
             peer: Some(rounded(median(peer.to_vec()))),
             ratio: ratio.map(rounded),
+            ratio_of_means: (ratios.len() > 1)
+                .then(|| rounded(ours.iter().sum::<f64>() / peer.iter().sum::<f64>())),
             spread: (ratios.len() > 1)
                 .then(|| [0, 100].map(|percent| rounded(quantile(&mut ratios, percent)))),
             interval: interval_of_median(&mut ratios).map(|ends| ends.map(rounded)),
@@ -170,6 +174,7 @@ impl Figures {
             ours: rounded(ours),
             peer: None,
             ratio: None,
+            ratio_of_means: None,
             spread: None,
             interval: None,
             rounds: None,

@@ -82,10 +82,11 @@ pub struct BenchOptions {
     /// Also append the figures to this file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Run pgbench for this many seconds at a time. The comparison with peers divides them into shorter rounds.
+    /// Run pgbench for this many seconds at a time.
     #[arg(long, default_value_t = 4, default_value_if("quick", "true", "2"))]
     seconds: u32,
-    /// Repeat each kind of run this many times, alternating, and report the median.
+    /// Repeat each kind of run this many times, alternating, and report the median. The comparison with peers divides the
+    /// time of pgbench and sysbench into more and shorter rounds.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     /// Use this pgbench scale.
@@ -152,8 +153,8 @@ const QUICK: Range<usize> = 1..4;
 const USUAL: Range<usize> = 0..9;
 
 const BENCHMARKS: [(&str, Benchmark); 38] = [
-    // This comes before any deployment is removed. On ext4 without a journal, creating a file is slow for a minute or more near
-    // those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect one peer and not the other.
+    // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
+    // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
     ("commit", commit::run),
     ("commit-tmpfs", commit::on_tmpfs),
