@@ -1,6 +1,6 @@
 //! Small libraries in C (`c/`), built for a test.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use deployment::capture;
@@ -8,12 +8,11 @@ use deployment::capture;
 use crate::cluster::Cluster;
 use crate::sql;
 
-/// Builds `c/NAME.c` and creates its functions. Each is given as it appears in CREATE FUNCTION before LANGUAGE. The
-/// source has the library's path as `LIBRARY`.
+/// Builds `c/NAME.c`, and returns the library's path. The source has that path as `LIBRARY`.
 ///
 /// # Panics
 /// If there is no compiler, or if the server's headers are missing.
-pub fn install(cluster: &Cluster, name: &str, functions: &[&str]) {
+pub fn build(cluster: &Cluster, name: &str) -> PathBuf {
     let headers = cluster.server.binaries.pg_config("--includedir-server");
     let library = cluster.layout.bin().join(format!("{name}.so"));
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("c/{name}.c"));
@@ -26,6 +25,15 @@ pub fn install(cluster: &Cluster, name: &str, functions: &[&str]) {
         .arg(&library)
         .arg(source);
     capture(&mut compiler).expect("compile the library");
+    library
+}
+
+/// Builds a library and creates its functions. Each is given as it appears in CREATE FUNCTION before LANGUAGE.
+///
+/// # Panics
+/// As for [`build`].
+pub fn install(cluster: &Cluster, name: &str, functions: &[&str]) {
+    let library = build(cluster, name);
     for function in functions {
         let definition = format!("CREATE FUNCTION {function} LANGUAGE c AS '{}'", library.display());
         sql::execute(&mut cluster.connect(), &definition);

@@ -539,6 +539,20 @@ impl Cluster {
         worker.unwrap_or_else(|| panic!("no worker {name}"))
     }
 
+    /// If the last start has kept pages after a crash, waits until the server reads them.
+    ///
+    /// # Panics
+    /// If its check for lost writes does not pass in time.
+    pub fn wait_until_kept_pages_are_used(&self) {
+        crate::wait_for("the files are written out", Duration::from_secs(120), || {
+            let log = self.server_log();
+            let (_, run) = log
+                .rsplit_once("attached to volume")
+                .expect("the server has attached");
+            !run.contains(" local pages are kept, ") || run.contains("are in use again")
+        });
+    }
+
     /// Returns everything that the server has logged since it was created.
     pub fn server_log(&self) -> String {
         std::fs::read_to_string(&self.server.log).unwrap_or_default()

@@ -1,13 +1,14 @@
 //! The local page cache after a crash: pages that are still good come from the local files. Pages that the log has
 //! changed, or that reflect records that were cut, do not.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use deployment::{Settings, ShutdownMode, Signal, kill};
+use deployment::{Settings, ShutdownMode, Signal, capture, descendants, kill, wait_until_reaped};
 use pg_quorum_tests::checks::{assert_same_dump, check_everything, dump};
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::eviction::{self, cache};
-use pg_quorum_tests::{sql, wait_for};
+use pg_quorum_tests::{c_library, sql, wait_for};
 use postgres::Client;
 
 /// Starts a cluster with very few buffers, so that reads go to the files.
@@ -39,10 +40,11 @@ fn wait_until_all_is_durable(client: &mut Client) {
     });
 }
 
-/// Kills the postmaster and all its children with SIGKILL, and starts the server.
+/// Kills the postmaster and all its children with SIGKILL, starts the server, and waits until it uses its kept pages.
 fn crash(cluster: &Cluster) {
     cluster.server.kill_everything().expect("kill the server");
     cluster.start_server();
+    cluster.wait_until_kept_pages_are_used();
 }
 
 /// Returns how many pages the last start reports as kept, and how many as not kept.
@@ -143,6 +145,7 @@ fn a_killed_backend_costs_little_of_the_cache() {
         wait_for("the server has restarted", Duration::from_secs(60), || {
             attached(round)
         });
+        cluster.wait_until_kept_pages_are_used();
         client = cluster.connect();
         let blocks: u64 = sql::value(&mut client, "SELECT pg_relation_size('t') / 8192")
             .parse()
@@ -249,6 +252,7 @@ fn pages_that_know_of_commits_that_were_cut_are_not_kept() {
     cluster.start_server();
     let (kept, void) = kept_at_start(&cluster);
     assert!(kept > 500 && void > 500, "{kept} pages are kept, {void} are not");
+    cluster.wait_until_kept_pages_are_used();
     let mut client = cluster.connect();
     for _ in 0..2 {
         assert_eq!(look(&mut client, "t"), expected);
@@ -361,7 +365,7 @@ fn a_tiny_cache_stays_within_its_limit_over_crashes() {
 }
 
 /// Returns the disk space of all files below a directory, in bytes.
-fn walk(directory: &std::path::Path) -> u64 {
+fn walk(directory: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let entries = std::fs::read_dir(directory).expect("read the directory");
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
@@ -396,4 +400,121 @@ fn nothing_is_kept_once_another_compute_has_had_the_volume() {
     assert_eq!(sql::value(&mut client, "SELECT b FROM t WHERE a = 1"), "newer");
     drop(client);
     check_everything(&cluster.server);
+}
+
+/// A server that was killed and started again, and whose check for lost writes lasts until the test ends it.
+struct HeldCheck {
+    cluster: Cluster,
+    library: PathBuf,
+    /// The result of [`look`] for the table `t`.
+    expected: String,
+}
+
+impl HeldCheck {
+    /// Calls `meanwhile` with the file of `t` while the server is down.
+    fn begin(name: &str, meanwhile: impl FnOnce(&Path)) -> HeldCheck {
+        let cluster = cluster(name, vec![]);
+        let library = c_library::build(&cluster, "held_syncfs");
+        let (server, mut client) = (&cluster.server, cluster.connect());
+        load(&mut client, "t");
+        let expected = look(&mut client, "t");
+        let file = sql::value(&mut client, "SELECT pg_relation_filepath('t')");
+        sql::execute(&mut client, "CHECKPOINT");
+        wait_until_all_is_durable(&mut client);
+        server.kill_everything().expect("kill the server");
+        meanwhile(&server.pgdata.join(file));
+        let mut start = server.account.command(server.binaries.postgres("pg_ctl"));
+        start
+            .env("LD_PRELOAD", &library)
+            .args(["start", "--wait", "--pgdata"]);
+        capture(start.arg(&server.pgdata).arg("--log").arg(&server.log)).expect("pg_ctl start");
+        assert!(kept_at_start(&cluster).0 > 500);
+        wait_for("the check has begun", Duration::from_secs(60), || {
+            server.pgdata.join("in_syncfs").exists()
+        });
+        HeldCheck {
+            cluster,
+            library,
+            expected,
+        }
+    }
+
+    fn end(&self, outcome: &str) {
+        std::fs::write(self.library.with_added_extension(outcome), "").expect("end the check");
+    }
+}
+
+/// Changes the rows in a file, but not the LSNs of their pages, so that stamps notice nothing.
+fn change_rows(file: &Path) {
+    let mut bytes = std::fs::read(file).expect("read the table's file");
+    for word in bytes.chunks_mut(16).filter(|word| **word == [b'x'; 16]) {
+        word[8] = b'y';
+    }
+    std::fs::write(file, bytes).expect("write the table's file");
+}
+
+#[test]
+fn a_start_does_not_wait_for_the_write_out_and_early_reads_cost_only_their_own_pages() {
+    let check = HeldCheck::begin("warm-early", |_| ());
+    let mut client = check.cluster.connect();
+    for key in (1..20000).step_by(1000) {
+        sql::execute(&mut client, &format!("UPDATE t SET b = b WHERE a = {key}"));
+    }
+    let scan = |client: &mut Client, blocks| -> u64 {
+        sql::value(
+            client,
+            &format!("SELECT pg_prewarm('t', 'read', 'main', {blocks})"),
+        );
+        sql::value(client, "SELECT page_requests FROM quorum.stat")
+            .parse()
+            .expect("a number")
+    };
+    // The first statements also read catalogs.
+    scan(&mut client, "0, 0");
+    let before = scan(&mut client, "0, 0");
+    let requests = scan(&mut client, "128, 383") - before;
+    assert!(requests < 128, "{requests} requests for 256 pages");
+    assert_eq!(cache(&mut client, "kept_good"), 0);
+    check.end("passes");
+    check.cluster.wait_until_kept_pages_are_used();
+    let before = fetched(&mut client);
+    assert_eq!(look(&mut client, "t"), check.expected);
+    let fetched = fetched(&mut client) - before;
+    assert!(fetched < 200, "{fetched} pages were fetched");
+}
+
+#[test]
+fn no_kept_page_is_read_before_the_write_out_or_after_it_has_failed() {
+    for (outcome, reason) in [
+        ("fails", "a file system has lost writes"),
+        ("is_killed", "could not check the file systems"),
+    ] {
+        let check = HeldCheck::begin("warm-failed", change_rows);
+        let cluster = &check.cluster;
+        let changed = "SELECT count(*) FROM t WHERE a < 500 AND b LIKE '%y%'";
+        assert_eq!(sql::value(&mut cluster.connect(), changed), "0");
+        check.end(outcome);
+        wait_for("the server has restarted", Duration::from_secs(60), || {
+            let log = cluster.server_log();
+            let after = log.split_once(reason);
+            after.is_some_and(|(_, after)| after.contains("ready to accept connections"))
+        });
+        assert_eq!(kept_at_start(cluster), (0, 0));
+        assert_eq!(look(&mut cluster.connect(), "t"), check.expected);
+    }
+}
+
+/// The kernel reports a lost write once, so the next start's own write-out succeeds.
+#[test]
+fn a_write_out_that_fails_after_the_server_has_stopped_is_not_forgotten() {
+    let check = HeldCheck::begin("warm-failed-late", change_rows);
+    let cluster = &check.cluster;
+    let processes = descendants(cluster.server.postmaster().expect("the server runs"));
+    cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    check.end("fails");
+    for process in processes {
+        assert!(wait_until_reaped(process, Duration::from_secs(60)), "{process}");
+    }
+    cluster.start_server();
+    assert_eq!(look(&mut cluster.connect(), "t"), check.expected);
 }

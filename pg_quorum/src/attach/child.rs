@@ -63,7 +63,7 @@ async fn open_as_writer(
     let mut cluster = look_at_cluster(settings, local_control)?;
     let layout = Layout::new(&settings.pgdata, &local_control.parsed.facts());
     let last_lease = last_lease::keep(settings, reporter);
-    let whole_since = warm::whole_since(&layout, reporter);
+    let whole_since = warm::whole_since(&layout, local_control.parsed.state(), reporter);
     stages.end("writing out");
     let replica = replica_pages::take();
     let are_pages_good =

@@ -6,9 +6,10 @@
 //! epoch that this directory takes. It is absent from the moment when an attach begins to change the directory until
 //! the attach has ended, because an interrupted attach leaves a mixture, of which nothing is kept.
 //!
-//! Before the note is trusted, everything is written out, as a stock server does before its crash recovery
+//! Before a page is trusted, everything is written out, as a stock server does before its crash recovery
 //! (`recovery_init_sync_method = syncfs`, `SyncDataDirectory`, fd.c 15.18). The kernel then reports a failed write if
-//! it has not reported it to any process yet.
+//! it has not reported it to any process yet. After a clean stop, the attach waits for that, because unlogged tables exist
+//! only here. After a crash, the link worker does it (`link::lost_writes`), and pages come from storage meanwhile.
 //!
 //! After a clean stop, everything is good if the server's last record is durable and is still the last one in the log:
 //! every page was written by a server whose records are all durable, and no hint bit reflects a commit that was cut.
@@ -26,6 +27,7 @@ use std::sync::Mutex;
 use pgdata::{Built, Failure, FileSystems, Layout, Result};
 use serde::{Deserialize, Serialize};
 use types::RelFork;
+use wal::ClusterState;
 
 use super::report::Reporter;
 use crate::cache::{ChunkKey, Crash, Kept};
@@ -124,19 +126,26 @@ pub fn forget_whole() {
 }
 
 /// Returns the epoch whose server has left the files and the presence table whole, however that server ended. `None`:
-/// none of them can be trusted.
-pub fn whole_since(layout: &Layout, reporter: &Reporter) -> Option<u64> {
-    let note = read_note().filter(|_| presence_file::table().is_usable())?;
+/// none of them can be trusted. `state` is that of the local `pg_control`. Unless it is a clean stop, the write-out is only
+/// marked as due.
+pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) -> Option<u64> {
+    let table = presence_file::table();
+    let note = read_note().filter(|_| table.is_usable())?;
     let epoch = note.epoch?;
+    let has_crashed = state != ClusterState::ShutDown;
     let outcome = FileSystems::of(layout).and_then(|now| {
         let stayed = now.are_those_of(&note.file_systems);
-        if stayed {
+        if stayed && !has_crashed {
             now.write_out(layout)?;
         }
         Ok(stayed)
     });
     let problem = match outcome {
-        Ok(true) => return Some(epoch),
+        Ok(true) if table.is_usable() => {
+            table.set_write_out_due(has_crashed);
+            return Some(epoch);
+        }
+        Ok(true) => "a check that the last run began has found lost writes".to_owned(),
         Ok(false) => "it is not certain that their file systems have stayed mounted".to_owned(),
         Err(error) => format!("a file system may have lost some of them: {error}"),
     };

@@ -1,7 +1,7 @@
 //! The part of the cache that a crash leaves, and the proof of which pages in it are good.
 //!
 //! After a crash, the md files are what the server's processes have written, as long as their file systems have stayed
-//! mounted and have not lost a write (`attach::warm` checks that), and no other compute has written to the volume
+//! mounted (`attach::warm`) and have not lost a write (`link::lost_writes`), and no other compute has written to the volume
 //! since. Let R be the redo position of the last checkpoint that this server has completed, and E the end of the
 //! volume's log after the cut of everything that was not durable.
 //!
@@ -23,7 +23,8 @@
 //! by a record that ends above R, in a log that reaches E. These become present, the others absent. The segment looks
 //! at its whole log: what this server has changed since E counts as changed, which costs a fetch and cannot be wrong. A
 //! write of a block makes it present. A truncation, a drop or an eviction makes it absent and raises the generation as
-//! usual, so that a late answer settles nothing.
+//! usual, so that a late answer settles nothing. Until the check for lost writes has passed, a read makes its kept block
+//! absent instead, and a scan all of the chunk.
 //!
 //! For the blocks that are present when an attach writes its checkpoint record, that is a checkpoint like any other,
 //! because nothing is dirty: a second crash, before or after the next checkpoint, makes present blocks kept with the
@@ -183,6 +184,14 @@ impl ChunkHold {
         settled
     }
 
+    /// Makes a block absent if it is kept, and leaves the others as they are. Requires an exclusive hold for an install.
+    pub fn forget_kept(&self, block: u32) -> Settled {
+        let gone = u32::from(self.is_kept(block));
+        keep_only(&self.entry().kept, !(1 << (block % BLOCKS_PER_CHUNK)));
+        self.table().count_gone(self.key().fork.rel.spc, gone);
+        Settled { good: 0, gone }
+    }
+
     /// Notes that a page has been put into the md file when the log had been inserted up to `insert_lsn` at most.
     /// Requires the hold of the write.
     pub fn note_written_at(&self, insert_lsn: Lsn) {
@@ -338,6 +347,27 @@ mod tests {
         assert!(has(table, fork(1), 0) && !has(table, fork(1), 1) && has(table, fork(1), 2));
         assert!(!is_kept(table, 1, 1) && is_kept(table, 1, 200));
         assert_eq!(table.cached_pages(), 3);
+    }
+
+    #[test]
+    fn forgetting_a_kept_block_affects_neither_its_neighbors_nor_a_later_write() {
+        let table = table(4, 100);
+        for block in [200, 201, 202] {
+            write(table, 1, block, LOGGED, 700);
+        }
+        keep_all(table, CRASH);
+        write(table, 1, 202, LOGGED, 1000);
+        let held = table.hold_for_install(look(table, 1, 200)).unwrap();
+        assert_eq!(
+            [200, 200, 202].map(|block| held.forget_kept(block).gone),
+            [1, 0, 0]
+        );
+        assert_eq!(held.settle_kept(u128::MAX), Settled { good: 1, gone: 0 });
+        assert_eq!(
+            [200, 201, 202].map(|block| held.is_present(block)),
+            [false, true, true]
+        );
+        assert_eq!(table.cached_pages(), 2);
     }
 
     #[test]

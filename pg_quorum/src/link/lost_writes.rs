@@ -5,6 +5,8 @@
 //! out after each checkpoint, and no session waits for that: only a thread does, and a process that outlives the server
 //! if the disk is slow. If a write was lost, or a file system was unmounted and mounted again under the running server,
 //! the server restarts without its local pages.
+//!
+//! The same check follows a start after a crash. The pages that the crash has left are not read before it has passed.
 
 use std::fs::File;
 use std::io;
@@ -20,10 +22,17 @@ use crate::pg::{fork, presence_file, server, worker};
 
 /// How often to check for a checkpoint that has ended, and for new tablespaces.
 const EVERY: Duration = Duration::from_secs(1);
+/// How long to wait before the first check, so that the syncs of the server's start do not queue behind it.
+const FIRST_AFTER: Duration = Duration::from_millis(250);
 
-/// The problem that the thread has found, if any.
+/// The main thread's view of the checks.
 #[derive(Debug)]
-pub struct LostWrites(&'static OnceLock<String>);
+pub struct LostWrites {
+    /// The problem that the thread has found, if any.
+    found: &'static OnceLock<String>,
+    /// Whether the check after a crash had not passed at the last look.
+    was_write_out_due: bool,
+}
 
 impl LostWrites {
     /// Starts the thread.
@@ -32,25 +41,39 @@ impl LostWrites {
     /// The thread could not be created.
     pub fn watch(layout: Layout) -> io::Result<LostWrites> {
         static FOUND: OnceLock<String> = OnceLock::new();
+        let was_write_out_due = presence_file::table().is_write_out_due();
         worker::spawn_quiet_thread("file systems", move || match Watch::begin(layout) {
             Ok(watch) => {
                 let _ = FOUND.set(watch.until_lost());
+            }
+            Err(error) if was_write_out_due => {
+                let _ = FOUND.set(unchecked(&error));
             }
             Err(error) => {
                 eprintln!("pg_quorum: could not begin to check the file systems for lost writes: {error}")
             }
         })?;
-        Ok(LostWrites(&FOUND))
+        Ok(LostWrites {
+            found: &FOUND,
+            was_write_out_due,
+        })
     }
 
-    /// Ends the server's processes if the local pages can no longer be trusted. Called on the main thread.
-    pub fn look(&self) {
-        if let Some(found) = self.0.get() {
+    /// Ends the server's processes if the local pages can no longer be trusted, and logs when the check after a crash has
+    /// passed. Called on the main thread.
+    pub fn look(&mut self) {
+        if let Some(found) = self.found.get() {
             presence_file::table().distrust();
             pgrx::warning!(
                 "pg_quorum: {found}; the server will restart and read its pages from the storage nodes"
             );
             server::crash();
+        }
+        if self.was_write_out_due && !presence_file::table().is_write_out_due() {
+            self.was_write_out_due = false;
+            pgrx::log!(
+                "pg_quorum: the file systems have kept all writes; local pages from before the crash are in use again"
+            );
         }
     }
 }
@@ -85,11 +108,13 @@ impl Watch {
 
     /// Waits until something is wrong, and returns what it is.
     fn until_lost(mut self) -> String {
+        std::thread::sleep(FIRST_AFTER);
         loop {
-            std::thread::sleep(EVERY);
-            // A check that fails is repeated.
-            if let Ok(Some(lost)) = self.look() {
-                return lost;
+            match self.look() {
+                Ok(Some(lost)) => return lost,
+                // A second attempt could pass only because the first has received the kernel's report.
+                Err(error) if presence_file::table().is_write_out_due() => return unchecked(&error),
+                Ok(None) | Err(_) => std::thread::sleep(EVERY),
             }
         }
     }
@@ -101,18 +126,26 @@ impl Watch {
                 "a file system that holds local pages was unmounted and mounted again".to_owned(),
             ));
         }
-        let checkpoint = last_checkpoint(&self.layout);
-        if checkpoint.is_none() || checkpoint == self.checkpoint {
+        let table = presence_file::table();
+        let checkpoint = last_checkpoint(&self.layout).or(self.checkpoint);
+        if checkpoint == self.checkpoint && !table.is_write_out_due() {
             return Ok(None);
         }
         let mut directories = now.open(&self.layout)?;
         directories.push(self.pgdata.try_clone()?);
-        if !fork::sync_file_systems(&directories)? {
+        // A check that the last run began may have received the failure instead.
+        if !fork::sync_file_systems(&directories)? || !table.is_usable() {
             return Ok(Some("a file system has lost writes".to_owned()));
         }
+        table.set_write_out_due(false);
         self.checkpoint = checkpoint;
         Ok(None)
     }
+}
+
+/// Describes a check after a crash that could not be completed.
+fn unchecked(error: &io::Error) -> String {
+    format!("could not check the file systems for lost writes: {error}")
 }
 
 fn last_checkpoint(layout: &Layout) -> Option<Lsn> {

@@ -98,23 +98,28 @@ unsafe extern "C" {
 ///
 /// A process that waits for a disk cannot be killed. So the sync runs in a process of its own, which does not keep this
 /// one from ending. It detaches from the server's shared memory, because a server refuses to start while the old shared
-/// memory is in use.
+/// memory is in use. It marks the presence table as unreliable by itself, because the server may have stopped by then, and the
+/// kernel does not report the failure to the next one.
 ///
 /// # Errors
 /// The process could not be created, or it was killed.
 pub fn sync_file_systems(directories: &[File]) -> std::io::Result<bool> {
+    let table = super::presence_file::table();
     let keep: Vec<Option<RawFd>> = directories.iter().map(|file| Some(file.as_raw_fd())).collect();
-    // SAFETY: other threads of this process may hold any lock, so the child only makes system calls. It has the signal
-    // mask of a quiet thread.
+    // SAFETY: other threads of this process may hold any lock, so the child takes none, and allocates nothing. It has
+    // the signal mask of a quiet thread.
     let pid = unsafe { libc::fork() };
     if pid == 0 {
-        // SAFETY: `shmdt` and `munmap` (sysv_shmem.c); nothing in this process uses shared memory any longer.
+        // SAFETY: `shmdt` and `munmap` (sysv_shmem.c); this process uses only the presence table, which is mapped separately.
         unsafe { PGSharedMemoryDetach() };
         close_all_but(0, &keep);
         // SAFETY: open descriptors.
         let is_written = directories
             .iter()
             .all(|file| unsafe { libc::syncfs(file.as_raw_fd()) } == 0);
+        if !is_written {
+            table.distrust();
+        }
         // SAFETY: ends the process without running any exit callbacks.
         unsafe { libc::_exit(i32::from(!is_written)) }
     }

@@ -34,7 +34,7 @@ fn read_some(target: Target, block: u32, pages: &mut [&mut Page]) -> usize {
         return read_present(target, held, block, pages);
     }
     if held.is_kept(block) {
-        return match kept_pages::settle(held) {
+        return match kept_pages::settle(held, block) {
             Ok(()) => 0,
             Err(error) => raise_or_do_without(target.fork, block, error, pages[0]),
         };

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use types::RelFork;
 
+use super::read_ahead;
 use crate::cache::{BLOCKS_PER_CHUNK, ChunkHold};
 use crate::link;
 use crate::pg::interrupts;
@@ -14,20 +15,26 @@ use crate::shared::{self, FetchError, Ticket};
 
 const _: () = assert!(BLOCKS_PER_CHUNK == u128::BITS, "one request covers one chunk");
 
-/// Makes those of a chunk's kept blocks present that the log has not changed, and the others absent. Releases the hold.
-/// The chunk may have changed by the time this returns, so the caller must look at it again.
-pub fn settle(held: ChunkHold) -> Result<(), FetchError> {
+/// Makes those of a chunk's kept blocks present that the log has not changed, and the others absent. Until the check for
+/// lost writes has passed, only makes `block` absent, or all of them for a scan, which fetches many at a time.
+///
+/// Releases the hold. The chunk may have changed by the time this returns, so the caller must look at it again.
+pub fn settle(held: ChunkHold, block: u32) -> Result<(), FetchError> {
     let (key, since) = (held.key(), held.kept_since());
     let seen = held.leave();
     let unchanged = match since {
-        None => 0,
+        None => Some(0),
+        Some(_) if table().is_write_out_due() => read_ahead::is_scan(key.fork, block).then_some(0),
         Some(since) => {
             let _waiting = WaitEvent::DataFileRead.begin();
-            ask(key.fork, key.chunk * BLOCKS_PER_CHUNK, since)?
+            Some(ask(key.fork, key.chunk * BLOCKS_PER_CHUNK, since)?)
         }
     };
     if let Some(held) = table().hold_for_install(seen) {
-        let settled = held.settle_kept(unchanged);
+        let settled = match unchanged {
+            Some(unchanged) => held.settle_kept(unchanged),
+            None => held.forget_kept(block),
+        };
         let counters = &shared::state().counters;
         shared::add(&counters.kept_good, u64::from(settled.good));
         shared::add(&counters.kept_gone, u64::from(settled.gone));

@@ -129,6 +129,10 @@ impl Campaign {
         let complaints = complaints.into_inner().expect("no session panicked");
         assert!(complaints.is_empty(), "unexpected:\n{}", complaints.join("\n"));
 
+        // The other rounds begin to read while pages still come from storage.
+        if random.random_bool(0.5) {
+            self.cluster.wait_until_kept_pages_are_used();
+        }
         self.check_actors();
         if random.random_bool(0.25) {
             // What an attach has built must survive a disaster just like what it was built from.

@@ -50,6 +50,8 @@ pub struct Header {
     futile_in: AtomicU64,
     /// Misses while the cache was full.
     misses_when_full: AtomicU32,
+    /// 1 while [`ChunkTable::is_write_out_due`].
+    write_out_due: AtomicU32,
     /// [`LAYOUT`], if the table has been used.
     layout: AtomicU64,
     tablespaces: Tablespaces,
@@ -138,6 +140,19 @@ impl ChunkTable {
     /// Marks the table as unreliable, because the files may not be what it says. The next start takes nothing over.
     pub fn distrust(&self) {
         self.parts.header.layout.store(0, Ordering::Release);
+    }
+
+    /// Whether the files have not been written out since a crash. The kernel may then know of a lost write that it has not reported,
+    /// so no kept block may become present.
+    pub fn is_write_out_due(&self) -> bool {
+        self.parts.header.write_out_due.load(Ordering::Acquire) != 0
+    }
+
+    pub fn set_write_out_due(&self, is_due: bool) {
+        self.parts
+            .header
+            .write_out_due
+            .store(is_due.into(), Ordering::Release);
     }
 
     /// Returns how many blocks are present.
