@@ -1,7 +1,8 @@
 //! The stored form of a page, and page checksums.
 
 use bytes::Bytes;
-use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
+use lz4::block::{CompressionMode, compress_to_buffer};
+use lz4_flex::block::decompress_into;
 use types::BLOCK_SIZE;
 use wal::Page;
 
@@ -30,6 +31,8 @@ const KIND_ZEROS: u8 = 2;
 const KIND_UNBUILDABLE: u8 = 3;
 const KIND_COMPRESSED: u8 = 4;
 const IMAGE_HEADER_BYTES: usize = 5;
+/// The acceleration of `LZ4_compress_fast`. A higher one skips more of the bytes that do not compress, and misses more matches.
+const LZ4_ACCELERATION: i32 = 4;
 
 impl StoredPage {
     /// Returns an image, or [`StoredPage::Zeros`] if the page is all zeros.
@@ -52,10 +55,12 @@ impl StoredPage {
     pub fn to_bytes(&self) -> Bytes {
         match self {
             StoredPage::Image(page) => {
-                let mut block = [0; get_maximum_output_size(BLOCK_SIZE)];
-                let (kind, content) = match compress_into(&page[..], &mut block) {
-                    Ok(length) if length < BLOCK_SIZE => (KIND_COMPRESSED, &block[..length]),
-                    _ => (KIND_IMAGE, &page[..]),
+                let mut block = [0; BLOCK_SIZE - 1];
+                let mode = CompressionMode::FAST(LZ4_ACCELERATION);
+                let (kind, content) = match compress_to_buffer(&page[..], Some(mode), false, &mut block) {
+                    Ok(length) => (KIND_COMPRESSED, &block[..length]),
+                    // The block would not be smaller than the page.
+                    Err(_) => (KIND_IMAGE, &page[..]),
                 };
                 let checksum = crc32c::crc32c(&page[..]).to_le_bytes();
                 [&[kind], &checksum[..], content].concat().into()
@@ -217,6 +222,23 @@ mod tests {
     }
 
     proptest! {
+        /// One library writes the blocks, and another reads them. A few repeats in noise give sizes around that of a page.
+        #[test]
+        fn pages_with_any_repeats_come_back_and_never_grow(
+            repeats in prop::collection::vec((0..BLOCK_SIZE, 1..BLOCK_SIZE, 0..13_u32, 0..13_u32), 0..40)
+        ) {
+            let mut page = noise();
+            for (at, distance, distance_shift, length_bits) in repeats {
+                for to in at..BLOCK_SIZE.min(at + (1 << length_bits)) {
+                    page[to] = page[to.saturating_sub(distance >> distance_shift)];
+                }
+            }
+            let stored = StoredPage::Image(Box::new(page));
+            let bytes = stored.to_bytes();
+            prop_assert!(bytes.len() <= IMAGE_HEADER_BYTES + BLOCK_SIZE);
+            prop_assert_eq!(from_bytes(&bytes), Ok(stored));
+        }
+
         #[test]
         fn no_bytes_make_the_reader_panic(kind in 0..5_u8, bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             let mut bytes = [&[kind], &bytes[..]].concat();
