@@ -59,7 +59,7 @@ fn try_make(layout: &Layout, volume: VolumeId, are_pages_good: bool, reporter: &
         }
         let before = pgdata::available_bytes(&disk.path)?;
         if disk.has_pgdata() {
-            pgdata::remove_set_aside(&layout.join(""))?;
+            pgdata::remove_set_aside(&layout.join(""), || ())?;
         }
         if are_pages_good {
             drop_pages(layout, &disk)?;

@@ -110,7 +110,7 @@ fn fit_on_disk(layout: &Layout, wal: Range<Lsn>) -> Result<Lsn> {
         || pgdata::available_bytes(&layout.join("pg_wal")).map(|free| free.saturating_sub(SPARE_BYTES));
     let wanted_bytes = wal.end.bytes_since(wal.start);
     if room()? < wanted_bytes {
-        pgdata::remove_set_aside(&layout.join(""))?;
+        pgdata::remove_set_aside(&layout.join(""), || ())?;
     }
     let missing_bytes = wanted_bytes.saturating_sub(room()?);
     Ok(wal.start + missing_bytes.next_multiple_of(layout.wal_segment_bytes()))

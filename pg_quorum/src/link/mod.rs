@@ -27,7 +27,7 @@ mod zone_watch;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::{AppendLimits, Attachment, Timeouts, Transport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
@@ -212,10 +212,25 @@ fn start_page_thread(
 }
 
 /// Removes the files that attach has set aside. What is left when this process ends is removed by the next one.
+///
+/// A disk that discards the blocks of one file after another serves few reads in between, so the thread rests unless space is short.
 fn start_removal_thread() {
+    const REST_FACTOR: u32 = 3;
+    const WORK_BETWEEN_RESTS: Duration = Duration::from_millis(2);
+    const AMPLE_BYTES: u64 = 4 << 30;
     let pgdata = server::data_directory();
     let body = move || {
-        if let Err(failure) = pgdata::remove_set_aside(&pgdata) {
+        let mut working_since = Instant::now();
+        let rest = || {
+            let worked = working_since.elapsed();
+            if worked >= WORK_BETWEEN_RESTS {
+                if pgdata::available_bytes(&pgdata).is_ok_and(|bytes| bytes >= AMPLE_BYTES) {
+                    std::thread::sleep(worked * REST_FACTOR);
+                }
+                working_since = Instant::now();
+            }
+        };
+        if let Err(failure) = pgdata::remove_set_aside(&pgdata, rest) {
             eprintln!("pg_quorum: {failure}");
         }
     };

@@ -139,9 +139,26 @@ fn set_aside(layout: &Layout, entries: &[fs::DirEntry]) -> Result<()> {
     Ok(())
 }
 
-/// Removes what was set aside in a data directory. This may take long, and can be interrupted.
-pub fn remove_set_aside(pgdata: &Path) -> Result<()> {
-    remove_tree(&pgdata.join(OWN_DIRECTORY).join(SET_ASIDE))
+/// Removes what was set aside in a data directory, and calls `after_file` for each file or link. This may take long, and can be
+/// interrupted.
+pub fn remove_set_aside(pgdata: &Path, mut after_file: impl FnMut()) -> Result<()> {
+    let aside = pgdata.join(OWN_DIRECTORY).join(SET_ASIDE);
+    if is_directory(&aside) {
+        remove_files_below(&aside, &mut after_file)?;
+    }
+    remove_tree(&aside)
+}
+
+fn remove_files_below(directory: &Path, after_file: &mut impl FnMut()) -> Result<()> {
+    for path in read_directory(directory)?.iter().map(fs::DirEntry::path) {
+        if is_directory(&path) {
+            remove_files_below(&path, after_file)?;
+        } else {
+            remove_file(&path)?;
+            after_file();
+        }
+    }
+    Ok(())
 }
 
 /// Returns how many bytes are available on the file system that holds a path.
@@ -324,8 +341,27 @@ mod tests {
         let is_whole =
             |run: &PathBuf| run.join("5/1259").exists() && run.join("000000010000000000000001").exists();
         assert_eq!(kept.filter(is_whole).count(), 2);
-        remove_set_aside(pgdata.path()).unwrap();
-        remove_set_aside(pgdata.path()).unwrap();
+        remove_set_aside(pgdata.path(), || ()).unwrap();
+        remove_set_aside(pgdata.path(), || ()).unwrap();
         assert!(!aside.exists());
+    }
+
+    #[test]
+    fn what_was_set_aside_is_removed_file_by_file_and_no_link_is_followed() {
+        let pgdata = tempfile::tempdir().unwrap();
+        let aside = pgdata.path().join(OWN_DIRECTORY).join(SET_ASIDE);
+        let (database, outside) = (aside.join("first/5"), pgdata.path().join("outside"));
+        for directory in [&database, &outside] {
+            fs::create_dir_all(directory).unwrap();
+            fs::write(directory.join("16384"), "").unwrap();
+        }
+        std::os::unix::fs::symlink(&outside, database.join("link")).unwrap();
+        let mut left = Vec::new();
+        remove_set_aside(pgdata.path(), || {
+            left.push(read_directory(&database).unwrap().len())
+        })
+        .unwrap();
+        assert_eq!(left, [1, 0]);
+        assert!(!aside.exists() && outside.join("16384").exists());
     }
 }
