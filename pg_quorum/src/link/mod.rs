@@ -217,6 +217,7 @@ fn start_page_thread(
 fn start_removal_thread() {
     const REST_FACTOR: u32 = 3;
     const WORK_BETWEEN_RESTS: Duration = Duration::from_millis(2);
+    const LONGEST_REST: Duration = Duration::from_secs(1);
     const AMPLE_BYTES: u64 = 4 << 30;
     let pgdata = server::data_directory();
     let body = move || {
@@ -225,7 +226,7 @@ fn start_removal_thread() {
             let worked = working_since.elapsed();
             if worked >= WORK_BETWEEN_RESTS {
                 if pgdata::available_bytes(&pgdata).is_ok_and(|bytes| bytes >= AMPLE_BYTES) {
-                    std::thread::sleep(worked * REST_FACTOR);
+                    std::thread::sleep(LONGEST_REST.min(worked * REST_FACTOR));
                 }
                 working_since = Instant::now();
             }
