@@ -539,17 +539,19 @@ impl Cluster {
         worker.unwrap_or_else(|| panic!("no worker {name}"))
     }
 
-    /// If the last start has kept pages after a crash, waits until the server reads them.
+    /// If the last start has kept pages after a crash, waits until the server has accepted them or given them up.
     ///
     /// # Panics
     /// If its check for lost writes does not pass in time.
-    pub fn wait_until_kept_pages_are_used(&self) {
+    pub fn wait_until_kept_pages_are_checked(&self) {
         crate::wait_for("the files are written out", Duration::from_secs(120), || {
             let log = self.server_log();
             let (_, run) = log
                 .rsplit_once("attached to volume")
                 .expect("the server has attached");
-            !run.contains(" local pages are kept, ") || run.contains("are in use again")
+            !run.contains(" local pages are kept, ")
+                || run.contains("are in use again")
+                || run.contains("check for lost writes was killed")
         });
     }
 

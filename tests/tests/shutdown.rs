@@ -103,7 +103,7 @@ fn wal_that_is_damaged_before_it_is_shipped_is_not_acknowledged_and_the_log_says
         "CREATE TABLE t AS SELECT 'acknowledged' AS a",
     );
     for (damage, reason) in damages {
-        cluster.wait_until_kept_pages_are_used();
+        cluster.wait_until_kept_pages_are_checked();
         let (mut observer, mut committer) = (cluster.connect(), cluster.connect());
         let segment = sql::value(
             &mut observer,

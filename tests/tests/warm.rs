@@ -10,6 +10,7 @@ use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::eviction::{self, cache};
 use pg_quorum_tests::{c_library, sql, wait_for};
 use postgres::Client;
+use rustix::fs::{FlockOperation, fcntl_lock};
 
 /// Starts a cluster with very few buffers, so that reads go to the files.
 fn cluster(name: &str, initdb: Vec<&'static str>) -> Cluster {
@@ -40,11 +41,23 @@ fn wait_until_all_is_durable(client: &mut Client) {
     });
 }
 
-/// Kills the postmaster and all its children with SIGKILL, starts the server, and waits until it uses its kept pages.
-fn crash(cluster: &Cluster) {
+/// Kills the postmaster and all its children with SIGKILL. Holds the lock of the checks for lost writes meanwhile, because
+/// killing one would cost the cache.
+fn kill_between_checks(cluster: &Cluster) {
+    let postmaster = cluster.server.postmaster().expect("the server runs");
+    let descriptors = std::fs::read_dir(format!("/proc/{postmaster}/fd")).expect("list the open files");
+    let mut files = descriptors.filter_map(|entry| entry.ok()?.path().read_link().ok());
+    let table = files.find(|file| file.to_string_lossy().starts_with("/dev/shm/pg_quorum."));
+    let table = std::fs::File::open(table.expect("a presence table")).expect("open the presence table");
+    fcntl_lock(&table, FlockOperation::LockShared).expect("lock the presence table");
     cluster.server.kill_everything().expect("kill the server");
+}
+
+/// Kills the server, starts it, and waits until it uses its kept pages.
+fn crash(cluster: &Cluster) {
+    kill_between_checks(cluster);
     cluster.start_server();
-    cluster.wait_until_kept_pages_are_used();
+    cluster.wait_until_kept_pages_are_checked();
 }
 
 /// Returns how many pages the last start reports as kept, and how many as not kept.
@@ -145,7 +158,7 @@ fn a_killed_backend_costs_little_of_the_cache() {
         wait_for("the server has restarted", Duration::from_secs(60), || {
             attached(round)
         });
-        cluster.wait_until_kept_pages_are_used();
+        cluster.wait_until_kept_pages_are_checked();
         client = cluster.connect();
         let blocks: u64 = sql::value(&mut client, "SELECT pg_relation_size('t') / 8192")
             .parse()
@@ -246,13 +259,13 @@ fn pages_that_know_of_commits_that_were_cut_are_not_kept() {
     }
     sql::value(&mut client, "SELECT pg_prewarm('filler') + pg_prewarm('filler')");
     drop(client);
-    cluster.server.kill_everything().expect("kill the server");
+    kill_between_checks(&cluster);
     (4..6).for_each(|index| cluster.kill_node(index));
     (0..4).for_each(|index| cluster.start_node(index));
     cluster.start_server();
     let (kept, void) = kept_at_start(&cluster);
     assert!(kept > 500 && void > 500, "{kept} pages are kept, {void} are not");
-    cluster.wait_until_kept_pages_are_used();
+    cluster.wait_until_kept_pages_are_checked();
     let mut client = cluster.connect();
     for _ in 0..2 {
         assert_eq!(look(&mut client, "t"), expected);
@@ -384,14 +397,14 @@ fn nothing_is_kept_once_another_compute_has_had_the_volume() {
     sql::execute(&mut client, "CHECKPOINT");
     drop(client);
     // A start that fails before it has the volume does not lose anything either.
-    cluster.server.kill_everything().expect("kill the server");
+    kill_between_checks(&cluster);
     (0..3).for_each(|index| cluster.kill_node(index));
     let refused = cluster.refused_start();
     assert!(refused.contains("fewer than four"), "{refused}");
     (0..3).for_each(|index| cluster.start_node(index));
     cluster.start_server();
     assert!(kept_at_start(&cluster).0 > 500);
-    cluster.server.kill_everything().expect("kill the server");
+    kill_between_checks(&cluster);
     cluster.lend_to_another_compute("UPDATE t SET b = 'newer' WHERE a = 1");
     cluster.start_server();
     assert_eq!(kept_at_start(&cluster), (0, 0));
@@ -421,7 +434,7 @@ impl HeldCheck {
         let file = sql::value(&mut client, "SELECT pg_relation_filepath('t')");
         sql::execute(&mut client, "CHECKPOINT");
         wait_until_all_is_durable(&mut client);
-        server.kill_everything().expect("kill the server");
+        kill_between_checks(&cluster);
         meanwhile(&server.pgdata.join(file));
         let mut start = server.account.command(server.binaries.postgres("pg_ctl"));
         start
@@ -441,6 +454,16 @@ impl HeldCheck {
 
     fn end(&self, outcome: &str) {
         std::fs::write(self.library.with_added_extension(outcome), "").expect("end the check");
+    }
+
+    fn end_after_stop(&self, outcome: &str) {
+        let server = &self.cluster.server;
+        let processes = descendants(server.postmaster().expect("the server runs"));
+        server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+        self.end(outcome);
+        for process in processes {
+            assert!(wait_until_reaped(process, Duration::from_secs(60)), "{process}");
+        }
     }
 }
 
@@ -476,7 +499,7 @@ fn a_start_does_not_wait_for_the_write_out_and_early_reads_cost_only_their_own_p
     assert!(requests < 128, "{requests} requests for 256 pages");
     assert_eq!(cache(&mut client, "kept_good"), 0);
     check.end("passes");
-    check.cluster.wait_until_kept_pages_are_used();
+    check.cluster.wait_until_kept_pages_are_checked();
     let before = fetched(&mut client);
     assert_eq!(look(&mut client, "t"), check.expected);
     let fetched = fetched(&mut client) - before;
@@ -509,12 +532,54 @@ fn no_kept_page_is_read_before_the_write_out_or_after_it_has_failed() {
 fn a_write_out_that_fails_after_the_server_has_stopped_is_not_forgotten() {
     let check = HeldCheck::begin("warm-failed-late", change_rows);
     let cluster = &check.cluster;
-    let processes = descendants(cluster.server.postmaster().expect("the server runs"));
-    cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
-    check.end("fails");
-    for process in processes {
-        assert!(wait_until_reaped(process, Duration::from_secs(60)), "{process}");
-    }
+    check.end_after_stop("fails");
     cluster.start_server();
     assert_eq!(look(&mut cluster.connect(), "t"), check.expected);
+}
+
+#[test]
+fn a_write_out_that_is_killed_after_a_clean_stop_costs_the_cache_but_no_unlogged_table() {
+    let check = HeldCheck::begin("warm-killed-late", change_rows);
+    let (cluster, mut client) = (&check.cluster, check.cluster.connect());
+    // The pages of `t` are kept, and those of `recent` present.
+    load(&mut client, "recent");
+    sql::execute(&mut client, "CREATE UNLOGGED TABLE only_here AS TABLE recent");
+    let file = sql::value(&mut client, "SELECT pg_relation_filepath('recent')");
+    check.end_after_stop("is_killed");
+    change_rows(&cluster.server.pgdata.join(file));
+    for has_cache in [false, true] {
+        cluster.start_server();
+        let mut client = cluster.connect();
+        for table in ["t", "recent", "only_here"] {
+            assert_eq!(look(&mut client, table), check.expected, "{table}");
+        }
+        assert_eq!(fetched(&mut client) < 500, has_cache);
+        cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    }
+}
+
+#[test]
+fn a_write_out_that_outlives_a_crash_is_awaited_and_costs_the_cache_only_if_it_is_killed() {
+    for (outcome, is_good) in [("passes", true), ("is_killed", false)] {
+        let check = HeldCheck::begin("warm-outlived", |file| {
+            if !is_good {
+                change_rows(file);
+            }
+        });
+        let cluster = &check.cluster;
+        cluster.server.stop(ShutdownMode::Immediate).expect("pg_ctl stop");
+        cluster.start_server();
+        let postmaster = cluster.server.postmaster().expect("the server runs");
+        wait_for("the next check waits", Duration::from_secs(60), || {
+            let locks = std::fs::read_to_string("/proc/locks").expect("read /proc/locks");
+            let mut waiters = locks.lines().filter(|line| line.contains("-> POSIX"));
+            let processes = descendants(postmaster);
+            waiters.any(|line| processes.iter().any(|pid| line.contains(&format!(" {pid} "))))
+        });
+        check.end(outcome);
+        cluster.wait_until_kept_pages_are_checked();
+        let mut client = cluster.connect();
+        assert_eq!(look(&mut client, "t"), check.expected);
+        assert_eq!(cache(&mut client, "kept_good") > 500, is_good);
+    }
 }

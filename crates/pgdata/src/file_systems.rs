@@ -15,7 +15,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx, syncfs};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{DIRECTORIES, Layout, parse_number};
@@ -84,17 +84,6 @@ impl FileSystems {
             Ok(files)
         })
     }
-
-    /// Writes out what is only in memory.
-    ///
-    /// # Errors
-    /// If a write has failed, now or earlier, and the error was not reported yet: the file system may have lost any
-    /// page.
-    pub fn write_out(&self, layout: &Layout) -> io::Result<()> {
-        self.open(layout)?
-            .iter()
-            .try_for_each(|file| syncfs(file).map_err(Into::into))
-    }
 }
 
 fn tablespaces(layout: &Layout) -> io::Result<Vec<String>> {
@@ -145,7 +134,7 @@ mod tests {
         let layout = Layout::of_tests(pgdata.path());
         make_directories(&layout).unwrap();
         let before = FileSystems::of(&layout).unwrap();
-        before.write_out(&layout).unwrap();
+        assert!(!before.open(&layout).unwrap().is_empty());
         assert!(FileSystems::of(&layout).unwrap().are_those_of(&before));
 
         // /proc is never the file system of a temporary directory.

@@ -13,9 +13,10 @@ use std::path::PathBuf;
 use pgdata::{
     BLOCKS_PER_FILE, DEFAULT_TABLESPACE, Failure, GLOBAL_TABLESPACE, Keep, Layout, OldFiles, Result,
 };
-use types::{BLOCK_SIZE, ForkNumber, RelFork, VolumeId};
+use types::{BLOCK_SIZE, VolumeId};
 
 use super::report::Reporter;
+use super::warm;
 use crate::pg::{cache_files, clock, presence_file};
 
 /// How much space to free on a disk: room for the attach's own files and for some WAL segments of the server that
@@ -112,12 +113,7 @@ fn drop_pages(layout: &Layout, disk: &CrowdedDisk) -> Result<()> {
         if disk.has_room()? {
             return Ok(());
         }
-        let init = RelFork {
-            fork: ForkNumber::Init,
-            ..fork
-        };
-        // The pages of an unlogged relation exist nowhere else.
-        if !disk.tablespaces.contains(&fork.rel.spc) || layout.relation_file(init, 0).exists() {
+        if !disk.tablespaces.contains(&fork.rel.spc) || warm::may_be_unlogged(layout, fork) {
             continue;
         }
         for blocks in chunk.drop_at_start() {

@@ -9,7 +9,8 @@
 //! Before a page is trusted, everything is written out, as a stock server does before its crash recovery
 //! (`recovery_init_sync_method = syncfs`, `SyncDataDirectory`, fd.c 15.18). The kernel then reports a failed write if
 //! it has not reported it to any process yet. After a clean stop, the attach waits for that, because unlogged tables exist
-//! only here. After a crash, the link worker does it (`link::lost_writes`), and pages come from storage meanwhile.
+//! only here. After a crash, the link worker does it (`link::lost_writes`), and pages come from storage meanwhile. If the
+//! write-out before it was killed, only those pages stay that exist nowhere else (`pg::write_out`).
 //!
 //! After a clean stop, everything is good if the server's last record is durable and is still the last one in the log:
 //! every page was written by a server whose records are all durable, and no hint bit reflects a commit that was cut.
@@ -26,12 +27,12 @@ use std::sync::Mutex;
 
 use pgdata::{Built, Failure, FileSystems, Layout, Result};
 use serde::{Deserialize, Serialize};
-use types::RelFork;
+use types::{ForkNumber, RelFork};
 use wal::ClusterState;
 
 use super::report::Reporter;
 use crate::cache::{ChunkKey, Crash, Kept};
-use crate::pg::presence_file;
+use crate::pg::{clock, presence_file, write_out};
 
 /// Held while the note of a running server is changed.
 static CHANGES: Mutex<()> = Mutex::new(());
@@ -136,7 +137,7 @@ pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) ->
     let outcome = FileSystems::of(layout).and_then(|now| {
         let stayed = now.are_those_of(&note.file_systems);
         if stayed && !has_crashed {
-            now.write_out(layout)?;
+            write_out::run(&now.open(layout)?, || void_logged_pages(layout, reporter))?;
         }
         Ok(stayed)
     });
@@ -145,13 +146,31 @@ pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) ->
             table.set_write_out_due(has_crashed);
             return Some(epoch);
         }
-        Ok(true) => "a check that the last run began has found lost writes".to_owned(),
+        Ok(true) => "a file system has lost writes".to_owned(),
         Ok(false) => "it is not certain that their file systems have stayed mounted".to_owned(),
         Err(error) => format!("a file system may have lost some of them: {error}"),
     };
     reporter.log(format!("local pages are not kept: {problem}"));
     forget_whole();
     None
+}
+
+/// Gives up the pages that a clean stop has left, except those that exist nowhere else.
+fn void_logged_pages(layout: &Layout, reporter: &Reporter) {
+    let chunks = presence_file::table().coldest_first(clock::tick());
+    for chunk in chunks.filter(|chunk| !may_be_unlogged(layout, chunk.key.fork)) {
+        chunk.void_at_start();
+    }
+    reporter.log(write_out::KILLED_MESSAGE);
+}
+
+/// Whether the fork may be an unlogged relation's, whose pages exist nowhere else.
+pub fn may_be_unlogged(layout: &Layout, fork: RelFork) -> bool {
+    let init = RelFork {
+        fork: ForkNumber::Init,
+        ..fork
+    };
+    layout.relation_file(init, 0).try_exists().unwrap_or(true)
 }
 
 /// Keeps the pages that the crash has left, of the forks that the volume has. The files already have the volume's

@@ -33,6 +33,8 @@
 //!
 //! If R is above E (the checkpoint itself was cut), (R, E] is empty. R then becomes E, because the records of the next
 //! epoch reuse the LSNs after E.
+//!
+//! If a check for lost writes was killed, all kept chunks are void. Pages that a clean stop has left become kept and void then, too.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -72,6 +74,15 @@ pub struct LeftChunk {
 }
 
 impl LeftChunk {
+    /// Makes the pages that storage has as well kept and void, so that they are fetched again. The file stays as it is.
+    pub fn void_at_start(self) {
+        let entry = self.table.entry(self.index);
+        let blocks = entry.candidates() & entry.on_disk();
+        entry.void_kept();
+        add(&entry.kept, blocks);
+        keep_only(&entry.bits, !blocks);
+    }
+
     /// Forgets the blocks that storage has as well. Returns their ranges in the fork, so that their disk space can be
     /// freed.
     pub fn drop_at_start(self) -> impl Iterator<Item = Range<u32>> {
@@ -99,25 +110,31 @@ impl ChunkEntry {
         load(&self.kept) & 1 << (block % BLOCKS_PER_CHUNK) != 0
     }
 
+    fn void_kept(&self) {
+        self.kept_since.store(Lsn::INVALID.0, Ordering::Release);
+    }
+
     /// Makes everything in the file kept that storage has as well, within the first `blocks` blocks, which the file
     /// has. Called at a start.
     fn keep_after_crash(&self, crash: Crash, blocks: u32) -> Kept {
         let kept_before = load(&self.kept);
         let is_void = self.is_held() || self.written_at.load(Ordering::Acquire) > crash.end.0;
-        let since = match kept_before {
-            _ if is_void => Lsn::INVALID,
-            0 => crash.redo.min(crash.end),
-            _ => crash
-                .redo
-                .min(crash.end)
-                .min(Lsn(self.kept_since.load(Ordering::Acquire))),
+        let mut since = if is_void {
+            Lsn::INVALID
+        } else {
+            crash.redo.min(crash.end)
         };
+        if kept_before == 0 {
+            self.kept_since.store(since.0, Ordering::Release);
+        } else {
+            // A write-out of the last run may make the chunk void at any time.
+            since = since.min(Lsn(self.kept_since.fetch_min(since.0, Ordering::AcqRel)));
+        }
         let kept = self.in_file() & !load(&self.local) & first_blocks(blocks);
         for bits in [&self.bits, &self.local, &self.kept, &self.holes] {
             keep_only(bits, 0);
         }
         add(&self.kept, kept);
-        self.kept_since.store(since.0, Ordering::Release);
         self.begin_anew();
         let void = if since.is_valid() {
             kept & load(&self.outdated)
@@ -211,6 +228,11 @@ impl ChunkTable {
             index,
         };
         chunks.into_iter().map(left)
+    }
+
+    /// Makes all kept pages void. Takes no hold, and allocates nothing.
+    pub fn void_kept(self) {
+        (0..self.used()).for_each(|index| self.entry(index).void_kept());
     }
 
     /// Takes the table over from a run that has ended cleanly.

@@ -3,14 +3,15 @@
 //! The processes that write the files of the local page cache never sync them. A stock server learns of a failed write
 //! from `fsync` in its checkpoint, and PANICs, because the kernel has discarded the page. Here everything is written
 //! out after each checkpoint, and no session waits for that: only a thread does, and a process that outlives the server
-//! if the disk is slow. If a write was lost, or a file system was unmounted and mounted again under the running server,
-//! the server restarts without its local pages.
+//! if the disk is slow. If a write was lost, that process was killed, or a file system was unmounted and mounted again under
+//! the running server, the server restarts without its local pages.
 //!
 //! The same check follows a start after a crash. The pages that the crash has left are not read before it has passed.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io;
-use std::sync::OnceLock;
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 
 use pgdata::FileSystems;
@@ -18,6 +19,7 @@ use types::Lsn;
 use wal::ControlFile;
 
 use crate::attach::{self, Layout};
+use crate::pg::write_out::{self, WriteOut};
 use crate::pg::{fork, presence_file, server, worker};
 
 /// How often to check for a checkpoint that has ended, and for new tablespaces.
@@ -25,13 +27,19 @@ const EVERY: Duration = Duration::from_secs(1);
 /// How long to wait before the first check, so that the syncs of the server's start do not queue behind it.
 const FIRST_AFTER: Duration = Duration::from_millis(250);
 
+/// What the thread tells the main thread, which alone may write to the server's log.
+#[derive(Debug)]
+enum Finding {
+    KeptPagesAreGood,
+    KeptPagesAreVoid,
+    /// No local page can be trusted, for this reason.
+    Problem(String),
+}
+
 /// The main thread's view of the checks.
 #[derive(Debug)]
 pub struct LostWrites {
-    /// The problem that the thread has found, if any.
-    found: &'static OnceLock<String>,
-    /// Whether the check after a crash had not passed at the last look.
-    was_write_out_due: bool,
+    findings: Receiver<Finding>,
 }
 
 impl LostWrites {
@@ -40,40 +48,36 @@ impl LostWrites {
     /// # Errors
     /// The thread could not be created.
     pub fn watch(layout: Layout) -> io::Result<LostWrites> {
-        static FOUND: OnceLock<String> = OnceLock::new();
-        let was_write_out_due = presence_file::table().is_write_out_due();
+        let (sender, findings) = mpsc::channel();
         worker::spawn_quiet_thread("file systems", move || match Watch::begin(layout) {
-            Ok(watch) => {
-                let _ = FOUND.set(watch.until_lost());
-            }
-            Err(error) if was_write_out_due => {
-                let _ = FOUND.set(unchecked(&error));
+            Ok(watch) => watch.run(&sender),
+            Err(error) if presence_file::table().is_write_out_due() => {
+                let _ = sender.send(unchecked(error));
             }
             Err(error) => {
                 eprintln!("pg_quorum: could not begin to check the file systems for lost writes: {error}")
             }
         })?;
-        Ok(LostWrites {
-            found: &FOUND,
-            was_write_out_due,
-        })
+        Ok(LostWrites { findings })
     }
 
-    /// Ends the server's processes if the local pages can no longer be trusted, and logs when the check after a crash has
-    /// passed. Called on the main thread.
-    pub fn look(&mut self) {
-        if let Some(found) = self.found.get() {
-            presence_file::table().distrust();
-            pgrx::warning!(
-                "pg_quorum: {found}; the server will restart and read its pages from the storage nodes"
-            );
-            server::crash();
-        }
-        if self.was_write_out_due && !presence_file::table().is_write_out_due() {
-            self.was_write_out_due = false;
-            pgrx::log!(
-                "pg_quorum: the file systems have kept all writes; local pages from before the crash are in use again"
-            );
+    /// Ends the server's processes if the local pages can no longer be trusted, and logs the result of the check after a
+    /// crash. Called on the main thread.
+    pub fn look(&self) {
+        for finding in self.findings.try_iter() {
+            match finding {
+                Finding::KeptPagesAreGood => pgrx::log!(
+                    "pg_quorum: the file systems have kept all writes; local pages from before the crash are in use again"
+                ),
+                Finding::KeptPagesAreVoid => pgrx::log!("pg_quorum: {}", write_out::KILLED_MESSAGE),
+                Finding::Problem(problem) => {
+                    presence_file::table().distrust();
+                    pgrx::warning!(
+                        "pg_quorum: {problem}; the server will restart and read its pages from the storage nodes"
+                    );
+                    server::crash();
+                }
+            }
         }
     }
 }
@@ -106,25 +110,29 @@ impl Watch {
         })
     }
 
-    /// Waits until something is wrong, and returns what it is.
-    fn until_lost(mut self) -> String {
+    /// Sends findings, up to the first problem.
+    fn run(mut self, findings: &Sender<Finding>) {
         std::thread::sleep(FIRST_AFTER);
         loop {
-            match self.look() {
-                Ok(Some(lost)) => return lost,
-                // A second attempt could pass only because the first has received the kernel's report.
-                Err(error) if presence_file::table().is_write_out_due() => return unchecked(&error),
-                Ok(None) | Err(_) => std::thread::sleep(EVERY),
+            let finding = self.look().unwrap_or_else(|error| {
+                let is_due = presence_file::table().is_write_out_due();
+                is_due.then(|| unchecked(error))
+            });
+            if let Some(finding) = finding {
+                let is_last = matches!(finding, Finding::Problem(_));
+                if findings.send(finding).is_err() || is_last {
+                    return;
+                }
             }
+            std::thread::sleep(EVERY);
         }
     }
 
-    fn look(&mut self) -> io::Result<Option<String>> {
+    fn look(&mut self) -> io::Result<Option<Finding>> {
+        let problem = |text: &str| Ok(Some(Finding::Problem(text.to_owned())));
         let now = FileSystems::of(&self.layout)?;
         if !attach::renew_note(&now)? {
-            return Ok(Some(
-                "a file system that holds local pages was unmounted and mounted again".to_owned(),
-            ));
+            return problem("a file system that holds local pages was unmounted and mounted again");
         }
         let table = presence_file::table();
         let checkpoint = last_checkpoint(&self.layout).or(self.checkpoint);
@@ -133,19 +141,23 @@ impl Watch {
         }
         let mut directories = now.open(&self.layout)?;
         directories.push(self.pgdata.try_clone()?);
-        // A check that the last run began may have received the failure instead.
-        if !fork::sync_file_systems(&directories)? || !table.is_usable() {
-            return Ok(Some("a file system has lost writes".to_owned()));
-        }
+        let finding = match fork::write_out_in_child(&directories)? {
+            Some(WriteOut::Passed) => table.is_write_out_due().then_some(Finding::KeptPagesAreGood),
+            Some(WriteOut::PassedAfterKill) => Some(Finding::KeptPagesAreVoid),
+            Some(WriteOut::Failed) => return problem("a file system has lost writes"),
+            None => return Ok(Some(unchecked("the process ended without a result"))),
+        };
         table.set_write_out_due(false);
         self.checkpoint = checkpoint;
-        Ok(None)
+        Ok(finding)
     }
 }
 
-/// Describes a check after a crash that could not be completed.
-fn unchecked(error: &io::Error) -> String {
-    format!("could not check the file systems for lost writes: {error}")
+/// Describes a check that could not be completed.
+fn unchecked(reason: impl Display) -> Finding {
+    Finding::Problem(format!(
+        "could not check the file systems for lost writes: {reason}"
+    ))
 }
 
 fn last_checkpoint(layout: &Layout) -> Option<Lsn> {

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use pgrx::pg_sys;
 
-use super::report;
+use super::write_out::{self, WriteOut};
+use super::{presence_file, report};
 
 /// How often the postmaster checks whether it was asked to stop.
 const STOP_POLL: Duration = Duration::from_millis(100);
@@ -94,42 +95,35 @@ unsafe extern "C" {
     fn PGSharedMemoryDetach();
 }
 
-/// Syncs the file systems that `directories` are on, and waits until that is done. Returns false if a write has failed.
+/// Runs a [`write_out`] for a running server, and waits until it is done. Returns `None` if it ended without a result. If it
+/// follows one that was killed, the kept pages become void.
 ///
 /// A process that waits for a disk cannot be killed. So the sync runs in a process of its own, which does not keep this
 /// one from ending. It detaches from the server's shared memory, because a server refuses to start while the old shared
-/// memory is in use. It marks the presence table as unreliable by itself, because the server may have stopped by then, and the
-/// kernel does not report the failure to the next one.
+/// memory is in use.
 ///
 /// # Errors
-/// The process could not be created, or it was killed.
-pub fn sync_file_systems(directories: &[File]) -> std::io::Result<bool> {
-    let table = super::presence_file::table();
-    let keep: Vec<Option<RawFd>> = directories.iter().map(|file| Some(file.as_raw_fd())).collect();
-    // SAFETY: other threads of this process may hold any lock, so the child takes none, and allocates nothing. It has
+/// The process could not be created.
+pub fn write_out_in_child(directories: &[File]) -> std::io::Result<Option<WriteOut>> {
+    let mut keep: Vec<Option<RawFd>> = directories.iter().map(|file| Some(file.as_raw_fd())).collect();
+    keep.push(presence_file::descriptor());
+    // SAFETY: other threads of this process may hold any lock, so the child takes none in memory, and allocates nothing. It has
     // the signal mask of a quiet thread.
     let pid = unsafe { libc::fork() };
+    if pid < 0 {
+        return Err(std::io::Error::last_os_error());
+    }
     if pid == 0 {
         // SAFETY: `shmdt` and `munmap` (sysv_shmem.c); this process uses only the presence table, which is mapped separately.
         unsafe { PGSharedMemoryDetach() };
         close_all_but(0, &keep);
-        // SAFETY: open descriptors.
-        let is_written = directories
-            .iter()
-            .all(|file| unsafe { libc::syncfs(file.as_raw_fd()) } == 0);
-        if !is_written {
-            table.distrust();
-        }
+        let result = write_out::run(directories, || presence_file::table().void_kept());
         // SAFETY: ends the process without running any exit callbacks.
-        unsafe { libc::_exit(i32::from(!is_written)) }
+        unsafe { libc::_exit(result.map_or(-1, |result| result as i32)) }
     }
-    match pid {
-        ..0 => Err(std::io::Error::last_os_error()),
-        _ => match reap(pid) {
-            ChildEnd::Exited(code) => Ok(code == 0),
-            end => Err(std::io::Error::other(format!("{end:?}"))),
-        },
-    }
+    let end = reap(pid);
+    let mut results = [WriteOut::Passed, WriteOut::PassedAfterKill, WriteOut::Failed].into_iter();
+    Ok(results.find(|result| end == ChildEnd::Exited(*result as i32)))
 }
 
 fn pipe() -> std::io::Result<(File, File)> {

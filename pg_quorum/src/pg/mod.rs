@@ -43,6 +43,7 @@ pub mod wait_event;
 pub mod wal;
 pub mod wal_buffers;
 pub mod worker;
+pub mod write_out;
 
 #[cfg(any(feature = "pg17", feature = "pg18"))]
 mod since17;

@@ -20,7 +20,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use pgdata::identity_of;
-use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create, statfs};
+use rustix::fs::{FlockOperation, MemfdFlags, fcntl_lock, flock, memfd_create, statfs};
+use rustix::io::retry_on_intr;
 
 use crate::cache::{ChunkEntry, ChunkTable, Header, Parts};
 
@@ -100,7 +101,8 @@ pub fn open(pgdata: &Path) -> io::Result<Lifetime> {
     Ok(lifetime)
 }
 
-/// Makes every block absent and removes the note. Call this only while no other process uses the table.
+/// Makes every block absent and removes the note. Call this only while no other process uses the table, apart from a write-out
+/// of the last run, whose pages are gone then.
 ///
 /// # Errors
 /// There is not enough memory.
@@ -130,6 +132,22 @@ pub fn try_table() -> Option<ChunkTable> {
 /// The descriptor of the table's file, which a helper of the postmaster must not close.
 pub fn descriptor() -> Option<RawFd> {
     MAPPED.get().map(|mapped| mapped.file.as_raw_fd())
+}
+
+/// Runs `work` under a record lock on the table's file. Unlike the `flock` that all of a server's processes share, it belongs to
+/// this process alone, and ends with it.
+///
+/// # Errors
+/// The kernel has no memory for the lock.
+///
+/// # Panics
+/// As for [`table`].
+pub fn while_locked<T>(work: impl FnOnce() -> T) -> io::Result<T> {
+    let file = &MAPPED.get().expect("the presence table is mapped").file;
+    retry_on_intr(|| fcntl_lock(file, FlockOperation::LockExclusive))?;
+    let outcome = work();
+    fcntl_lock(file, FlockOperation::Unlock)?;
+    Ok(outcome)
 }
 
 /// The note beside the table, or `None` if there is none or it has been removed.

@@ -15,25 +15,36 @@ use crate::shared::{self, FetchError, Ticket};
 
 const _: () = assert!(BLOCKS_PER_CHUNK == u128::BITS, "one request covers one chunk");
 
+/// What becomes of a chunk's kept blocks.
+enum Verdict {
+    /// Those whose bits are set become present, the others absent.
+    Keep(u128),
+    ForgetAll,
+    ForgetOne,
+}
+
 /// Makes those of a chunk's kept blocks present that the log has not changed, and the others absent. Until the check for
 /// lost writes has passed, only makes `block` absent, or all of them for a scan, which fetches many at a time.
 ///
 /// Releases the hold. The chunk may have changed by the time this returns, so the caller must look at it again.
 pub fn settle(held: ChunkHold, block: u32) -> Result<(), FetchError> {
+    // This is read first, because the write-out may make the chunk void.
+    let is_write_out_due = table().is_write_out_due();
     let (key, since) = (held.key(), held.kept_since());
     let seen = held.leave();
-    let unchanged = match since {
-        None => Some(0),
-        Some(_) if table().is_write_out_due() => read_ahead::is_scan(key.fork, block).then_some(0),
-        Some(since) => {
+    let verdict = match since {
+        Some(since) if !is_write_out_due => {
             let _waiting = WaitEvent::DataFileRead.begin();
-            Some(ask(key.fork, key.chunk * BLOCKS_PER_CHUNK, since)?)
+            Verdict::Keep(ask(key.fork, key.chunk * BLOCKS_PER_CHUNK, since)?)
         }
+        Some(_) if !read_ahead::is_scan(key.fork, block) => Verdict::ForgetOne,
+        _ => Verdict::ForgetAll,
     };
     if let Some(held) = table().hold_for_install(seen) {
-        let settled = match unchanged {
-            Some(unchanged) => held.settle_kept(unchanged),
-            None => held.forget_kept(block),
+        let settled = match verdict {
+            Verdict::Keep(unchanged) => held.settle_kept(unchanged),
+            Verdict::ForgetAll => held.settle_kept(0),
+            Verdict::ForgetOne => held.forget_kept(block),
         };
         let counters = &shared::state().counters;
         shared::add(&counters.kept_good, u64::from(settled.good));

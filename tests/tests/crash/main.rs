@@ -131,7 +131,7 @@ impl Campaign {
 
         // The other rounds begin to read while pages still come from storage.
         if random.random_bool(0.5) {
-            self.cluster.wait_until_kept_pages_are_used();
+            self.cluster.wait_until_kept_pages_are_checked();
         }
         self.check_actors();
         if random.random_bool(0.25) {

@@ -55,6 +55,8 @@ pub struct Header {
     /// [`LAYOUT`], if the table has been used.
     layout: AtomicU64,
     tablespaces: Tablespaces,
+    /// 1 from [`ChunkTable::begin_write_out`] to [`ChunkTable::end_write_out`].
+    write_out_begun: AtomicU32,
 }
 
 /// Identifies the layout of the header and the entries. A table with another layout is not taken over.
@@ -153,6 +155,15 @@ impl ChunkTable {
             .header
             .write_out_due
             .store(is_due.into(), Ordering::Release);
+    }
+
+    /// Notes that a write-out begins. Returns true if the one before has not noted its end.
+    pub fn begin_write_out(&self) -> bool {
+        self.parts.header.write_out_begun.swap(1, Ordering::AcqRel) != 0
+    }
+
+    pub fn end_write_out(&self) {
+        self.parts.header.write_out_begun.store(0, Ordering::Release);
     }
 
     /// Returns how many blocks are present.
