@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use deployment::capture;
 
 use crate::cluster::Cluster;
-use crate::sql;
+use crate::{sql, wait_for};
 
 /// Builds `c/NAME.c`, and returns the library's path. The source has that path as `LIBRARY`.
 ///
@@ -38,4 +39,21 @@ pub fn install(cluster: &Cluster, name: &str, functions: &[&str]) {
         let definition = format!("CREATE FUNCTION {function} LANGUAGE c AS '{}'", library.display());
         sql::execute(&mut cluster.connect(), &definition);
     }
+}
+
+/// Starts a server that has crashed with `c/held_syncfs.c`, and waits until its check for lost writes is held. Returns the library's path.
+///
+/// # Panics
+/// As for [`build`], or if the server does not get that far.
+pub fn start_with_held_syncfs(cluster: &Cluster) -> PathBuf {
+    let (server, library) = (&cluster.server, build(cluster, "held_syncfs"));
+    let mut start = server.account.command(server.binaries.postgres("pg_ctl"));
+    start
+        .env("LD_PRELOAD", &library)
+        .args(["start", "--wait", "--pgdata"]);
+    capture(start.arg(&server.pgdata).arg("--log").arg(&server.log)).expect("pg_ctl start");
+    wait_for("the check has begun", Duration::from_secs(60), || {
+        server.pgdata.join("in_syncfs").exists()
+    });
+    library
 }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use deployment::{Settings, ShutdownMode, Signal, capture, descendants, kill, wait_until_reaped};
+use deployment::{Settings, ShutdownMode, Signal, descendants, kill, wait_until_reaped};
 use pg_quorum_tests::checks::{assert_same_dump, check_everything, dump};
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::eviction::{self, cache};
@@ -427,7 +427,6 @@ impl HeldCheck {
     /// Calls `meanwhile` with the file of `t` while the server is down.
     fn begin(name: &str, meanwhile: impl FnOnce(&Path)) -> HeldCheck {
         let cluster = cluster(name, vec![]);
-        let library = c_library::build(&cluster, "held_syncfs");
         let (server, mut client) = (&cluster.server, cluster.connect());
         load(&mut client, "t");
         let expected = look(&mut client, "t");
@@ -436,15 +435,8 @@ impl HeldCheck {
         wait_until_all_is_durable(&mut client);
         kill_between_checks(&cluster);
         meanwhile(&server.pgdata.join(file));
-        let mut start = server.account.command(server.binaries.postgres("pg_ctl"));
-        start
-            .env("LD_PRELOAD", &library)
-            .args(["start", "--wait", "--pgdata"]);
-        capture(start.arg(&server.pgdata).arg("--log").arg(&server.log)).expect("pg_ctl start");
+        let library = c_library::start_with_held_syncfs(&cluster);
         assert!(kept_at_start(&cluster).0 > 500);
-        wait_for("the check has begun", Duration::from_secs(60), || {
-            server.pgdata.join("in_syncfs").exists()
-        });
         HeldCheck {
             cluster,
             library,
@@ -509,8 +501,11 @@ fn a_start_does_not_wait_for_the_write_out_and_early_reads_cost_only_their_own_p
 #[test]
 fn no_kept_page_is_read_before_the_write_out_or_after_it_has_failed() {
     for (outcome, reason) in [
-        ("fails", "a file system has lost writes"),
-        ("is_killed", "could not check the file systems"),
+        ("fails", "a file system has lost writes: Input/output error"),
+        (
+            "is_killed",
+            "for lost writes: the process was terminated by signal 9",
+        ),
     ] {
         let check = HeldCheck::begin("warm-failed", change_rows);
         let cluster = &check.cluster;

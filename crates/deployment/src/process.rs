@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 /// Returns a process's name, state letter and parent from `/proc/PID/stat`. `None` if there is no such process.
 fn name_and_state(pid: u32) -> Option<(String, char, u32)> {
@@ -88,9 +88,14 @@ pub fn wait_until_gone(pid: u32, within: Duration) -> bool {
 }
 
 /// Waits until the process has ended and its parent has reaped it. Until then its process ID is in use, and PostgreSQL
-/// treats any ID in use as a living postmaster.
+/// treats any ID in use as a living postmaster. If this process is the parent, it does the reaping.
 pub fn wait_until_reaped(pid: u32, within: Duration) -> bool {
-    wait_while(within, || name_and_state(pid).is_some())
+    wait_while(within, || {
+        if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
+            let _not_a_child = waitpid(Some(pid), WaitOptions::NOHANG);
+        }
+        name_and_state(pid).is_some()
+    })
 }
 
 fn wait_while(within: Duration, condition: impl Fn() -> bool) -> bool {

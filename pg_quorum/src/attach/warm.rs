@@ -10,7 +10,7 @@
 //! (`recovery_init_sync_method = syncfs`, `SyncDataDirectory`, fd.c 15.18). The kernel then reports a failed write if
 //! it has not reported it to any process yet. After a clean stop, the attach waits for that, because unlogged tables exist
 //! only here. After a crash, the link worker does it (`link::lost_writes`), and pages come from storage meanwhile. If the
-//! write-out before it was killed, only those pages stay that exist nowhere else (`pg::write_out`).
+//! write-out before it was killed, no page stays, except those of a clean stop that exist nowhere else (`pg::write_out`).
 //!
 //! After a clean stop, everything is good if the server's last record is durable and is still the last one in the log:
 //! every page was written by a server whose records are all durable, and no hint bit reflects a commit that was cut.
@@ -32,7 +32,8 @@ use wal::ClusterState;
 
 use super::report::Reporter;
 use crate::cache::{ChunkKey, Crash, Kept};
-use crate::pg::{clock, presence_file, write_out};
+use crate::pg::write_out::{self, WriteOut};
+use crate::pg::{clock, presence_file};
 
 /// Held while the note of a running server is changed.
 static CHANGES: Mutex<()> = Mutex::new(());
@@ -134,10 +135,14 @@ pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) ->
     let note = read_note().filter(|_| table.is_usable())?;
     let epoch = note.epoch?;
     let has_crashed = state != ClusterState::ShutDown;
+    let mut lost_with = None;
     let outcome = FileSystems::of(layout).and_then(|now| {
         let stayed = now.are_those_of(&note.file_systems);
         if stayed && !has_crashed {
-            write_out::run(&now.open(layout)?, || void_logged_pages(layout, reporter))?;
+            let result = write_out::run(&now.open(layout)?, || void_logged_pages(layout, reporter))?;
+            if let WriteOut::Failed { errno } = result {
+                lost_with = errno;
+            }
         }
         Ok(stayed)
     });
@@ -146,7 +151,7 @@ pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) ->
             table.set_write_out_due(has_crashed);
             return Some(epoch);
         }
-        Ok(true) => "a file system has lost writes".to_owned(),
+        Ok(true) => write_out::failure_message(lost_with),
         Ok(false) => "it is not certain that their file systems have stayed mounted".to_owned(),
         Err(error) => format!("a file system may have lost some of them: {error}"),
     };

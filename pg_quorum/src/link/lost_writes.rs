@@ -12,22 +12,28 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pgdata::FileSystems;
 use types::Lsn;
 use wal::ControlFile;
+use walkdir::WalkDir;
 
 use crate::attach::{self, Layout};
+use crate::pg::fork::{self, ChildEnd};
 use crate::pg::write_out::{self, WriteOut};
-use crate::pg::{fork, presence_file, server, worker};
+use crate::pg::{presence_file, server, worker};
 
 /// How often to check for a checkpoint that has ended, and for new tablespaces.
 const EVERY: Duration = Duration::from_secs(1);
 /// How long to wait before the first check, so that the syncs of the server's start do not queue behind it.
 const FIRST_AFTER: Duration = Duration::from_millis(250);
+/// How much of a file is on its way to the disk at a time, before the check after a crash.
+const PIECE_BYTES: u32 = 1 << 20;
+/// For how long at most. No kept page is read meanwhile, and the new run adds dirty pages of its own.
+const PIECES_FOR: Duration = Duration::from_secs(10);
 
-/// What the thread tells the main thread, which alone may write to the server's log.
+/// What the thread tells the main thread, which alone may call PostgreSQL's functions.
 #[derive(Debug)]
 enum Finding {
     KeptPagesAreGood,
@@ -113,6 +119,9 @@ impl Watch {
     /// Sends findings, up to the first problem.
     fn run(mut self, findings: &Sender<Finding>) {
         std::thread::sleep(FIRST_AFTER);
+        if presence_file::table().is_write_out_due() {
+            write_back_in_pieces(&self.layout);
+        }
         loop {
             let finding = self.look().unwrap_or_else(|error| {
                 let is_due = presence_file::table().is_write_out_due();
@@ -142,14 +151,47 @@ impl Watch {
         let mut directories = now.open(&self.layout)?;
         directories.push(self.pgdata.try_clone()?);
         let finding = match fork::write_out_in_child(&directories)? {
-            Some(WriteOut::Passed) => table.is_write_out_due().then_some(Finding::KeptPagesAreGood),
-            Some(WriteOut::PassedAfterKill) => Some(Finding::KeptPagesAreVoid),
-            Some(WriteOut::Failed) => return problem("a file system has lost writes"),
-            None => return Ok(Some(unchecked("the process ended without a result"))),
+            Ok(WriteOut::Passed) => table.is_write_out_due().then_some(Finding::KeptPagesAreGood),
+            Ok(WriteOut::PassedAfterKill) => Some(Finding::KeptPagesAreVoid),
+            Ok(WriteOut::Failed { errno }) => return problem(&write_out::failure_message(errno)),
+            Err(ChildEnd::Signaled(signal)) => {
+                let reason = format!("the process was terminated by signal {signal}");
+                return Ok(Some(unchecked(reason)));
+            }
+            Err(_) => return Ok(Some(unchecked("the process ended without a result"))),
         };
         table.set_write_out_due(false);
         self.checkpoint = checkpoint;
         Ok(finding)
+    }
+}
+
+/// Sends the large files that a crash has left to the disk. The check would queue all of their dirty pages at once, and the first
+/// sessions' reads would wait behind them. Errors are left to the check.
+fn write_back_in_pieces(layout: &Layout) {
+    let began = Instant::now();
+    let has_time = || began.elapsed() < PIECES_FOR;
+    let links = pgdata::read_directory(&layout.join("pg_tblspc")).unwrap_or_default();
+    let tablespaces = links
+        .iter()
+        .map(|link| link.path().join(layout.version_directory()));
+    // The old WAL comes last, because it is being removed.
+    let directories = tablespaces.chain(["base", pgdata::OWN_DIRECTORY].map(|name| layout.join(name)));
+    for entry in directories
+        .flat_map(WalkDir::new)
+        .flatten()
+        .take_while(|_| has_time())
+    {
+        if let Ok(metadata) = entry.metadata()
+            && metadata.is_file()
+            && metadata.len() > PIECE_BYTES.into()
+            && let Ok(file) = File::open(entry.path())
+        {
+            let offsets = (0..metadata.len()).step_by(PIECE_BYTES as usize);
+            let _ = offsets
+                .take_while(|_| has_time())
+                .try_for_each(|offset| write_out::write_back(&file, offset, PIECE_BYTES));
+        }
     }
 }
 

@@ -95,7 +95,7 @@ unsafe extern "C" {
     fn PGSharedMemoryDetach();
 }
 
-/// Runs a [`write_out`] for a running server, and waits until it is done. Returns `None` if it ended without a result. If it
+/// Runs a [`write_out`] for a running server, and waits until it is done. Without a result, returns how it ended. If it
 /// follows one that was killed, the kept pages become void.
 ///
 /// A process that waits for a disk cannot be killed. So the sync runs in a process of its own, which does not keep this
@@ -104,7 +104,7 @@ unsafe extern "C" {
 ///
 /// # Errors
 /// The process could not be created.
-pub fn write_out_in_child(directories: &[File]) -> std::io::Result<Option<WriteOut>> {
+pub fn write_out_in_child(directories: &[File]) -> std::io::Result<Result<WriteOut, ChildEnd>> {
     let mut keep: Vec<Option<RawFd>> = directories.iter().map(|file| Some(file.as_raw_fd())).collect();
     keep.push(presence_file::descriptor());
     // SAFETY: other threads of this process may hold any lock, so the child takes none in memory, and allocates nothing. It has
@@ -119,11 +119,12 @@ pub fn write_out_in_child(directories: &[File]) -> std::io::Result<Option<WriteO
         close_all_but(0, &keep);
         let result = write_out::run(directories, || presence_file::table().void_kept());
         // SAFETY: ends the process without running any exit callbacks.
-        unsafe { libc::_exit(result.map_or(-1, |result| result as i32)) }
+        unsafe { libc::_exit(result.map_or(WriteOut::NO_RESULT, WriteOut::to_exit_code)) }
     }
-    let end = reap(pid);
-    let mut results = [WriteOut::Passed, WriteOut::PassedAfterKill, WriteOut::Failed].into_iter();
-    Ok(results.find(|result| end == ChildEnd::Exited(*result as i32)))
+    Ok(match reap(pid) {
+        end @ ChildEnd::Exited(code) => WriteOut::from_exit_code(code).ok_or(end),
+        end => Err(end),
+    })
 }
 
 fn pipe() -> std::io::Result<(File, File)> {

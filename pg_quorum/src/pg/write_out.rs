@@ -19,8 +19,42 @@ pub enum WriteOut {
     Passed,
     /// This one has passed, but the one before was killed.
     PassedAfterKill,
-    /// This one or an earlier one has failed. The presence table is marked as unreliable.
-    Failed,
+    /// This one has failed with `errno`, or an earlier one has. The presence table is marked as unreliable.
+    Failed {
+        errno: Option<i32>,
+    },
+}
+
+impl WriteOut {
+    /// Exit codes above this one are an `errno` added to it.
+    const FAILED: i32 = 2;
+    /// The exit code of a process that has no result. Linux has no `errno` that is this high.
+    pub const NO_RESULT: i32 = 255;
+
+    pub fn to_exit_code(self) -> i32 {
+        match self {
+            WriteOut::Passed => 0,
+            WriteOut::PassedAfterKill => 1,
+            WriteOut::Failed { errno } => Self::NO_RESULT.min(Self::FAILED + errno.unwrap_or(0)),
+        }
+    }
+
+    pub fn from_exit_code(code: i32) -> Option<WriteOut> {
+        match code {
+            0 => Some(WriteOut::Passed),
+            1 => Some(WriteOut::PassedAfterKill),
+            Self::FAILED..Self::NO_RESULT => Some(WriteOut::Failed {
+                errno: (code > Self::FAILED).then_some(code - Self::FAILED),
+            }),
+            _ => None,
+        }
+    }
+}
+
+/// Describes [`WriteOut::Failed`] for the log.
+pub fn failure_message(errno: Option<i32>) -> String {
+    let reason = errno.map(|errno| format!(": {}", io::Error::from_raw_os_error(errno)));
+    format!("a file system has lost writes{}", reason.unwrap_or_default())
 }
 
 /// Syncs the file systems that `directories` are on, after any other write-out has ended. If that one was killed, first calls
@@ -37,14 +71,30 @@ pub fn run(directories: &[File], void_pages: impl FnOnce()) -> io::Result<WriteO
         }
         // SAFETY: an open descriptor.
         let fails = |directory: &File| unsafe { libc::syncfs(directory.as_raw_fd()) } != 0;
+        let mut errno = None;
         if directories.iter().any(fails) {
+            errno = io::Error::last_os_error().raw_os_error();
             table.distrust();
         }
         table.end_write_out();
         match (table.is_usable(), follows_kill) {
-            (false, _) => WriteOut::Failed,
+            (false, _) => WriteOut::Failed { errno },
             (true, true) => WriteOut::PassedAfterKill,
             (true, false) => WriteOut::Passed,
         }
     })
+}
+
+/// Sends a range of a file to the disk, and waits until it has arrived. A failed write is still reported by the next [`run`], because
+/// the file system counts its errors apart from those of the file (`mapping_set_error`, Linux's include/linux/pagemap.h).
+///
+/// # Errors
+/// Those of `sync_file_range`.
+pub fn write_back(file: &File, offset: u64, bytes: u32) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: an open descriptor.
+    match unsafe { libc::sync_file_range(file.as_raw_fd(), offset.cast_signed(), bytes.into(), flags) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
 }

@@ -36,6 +36,7 @@ mod repairs;
 mod segment_disk;
 mod six_nodes;
 mod snapshot_streams;
+mod store_compaction;
 mod store_conformance;
 mod store_snapshots;
 mod tokens;

@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fjall::AbstractTree;
@@ -9,6 +11,8 @@ use storage_service::derived::store::{
     FjallSettings, FjallStore, MemoryStores, PageStore, Space, StoreBatch, VersionKey,
 };
 use types::Lsn;
+
+use crate::derived_support::wait_until;
 
 /// Runs the whole suite. `open` must open the same store each time.
 fn check<S: PageStore>(open: impl Fn() -> S) {
@@ -183,8 +187,17 @@ fn deleted_versions_stay_gone_while_incremental_writeback_comes_and_goes() {
                     lsn: Lsn(lsn - 1),
                 },
             );
-            store.commit(batch).unwrap();
-            assert_eq!(newest(&store, &[thread], lsn - 1), None);
+            match thread {
+                0 => store.commit(batch).unwrap(),
+                _ => store.commit_with_pauses(batch, &|| false).unwrap(),
+            }
+            assert_eq!(
+                store
+                    .view()
+                    .newest(Space::Pages, &[thread], Lsn(lsn - 1))
+                    .unwrap(),
+                None
+            );
             if lsn % 100 == 0 {
                 store.reclaim_space().unwrap();
             }
@@ -208,6 +221,43 @@ fn deleted_versions_stay_gone_while_incremental_writeback_comes_and_goes() {
             (version.lsn, &value[..]),
             (Lsn(VERSIONS), &[VERSIONS as u8; 8192][..])
         );
+    }
+}
+
+#[test]
+fn a_paused_commit_writes_no_file_and_delays_no_other_call() {
+    const PATIENCE: Duration = Duration::from_secs(30);
+    let settings = FjallSettings {
+        pages_memtable_bytes: 1,
+        ..FjallSettings::default()
+    };
+    let other_calls: [fn(&FjallStore, &Path); 3] = [
+        |store, _| store.flush(Space::Pages).unwrap(),
+        |store, directory| drop(store.snapshot(&directory.join("snapshot")).unwrap()),
+        |store, _| {
+            store.set_incremental_writeback(true);
+            put(store, Space::Pages, b"b", 1, b"marker");
+        },
+    ];
+    for other_call in other_calls {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory.path().join("store"), &settings).unwrap();
+        let (polls, began) = (AtomicU32::new(0), Instant::now());
+        let is_paused = || {
+            polls.fetch_add(1, Ordering::Relaxed);
+            began.elapsed() < PATIENCE
+        };
+        let mut batch = StoreBatch::default();
+        batch.put(Space::Pages, b"a", Lsn(1), vec![1; 8192]);
+        std::thread::scope(|scope| {
+            scope.spawn(|| store.commit_with_pauses(batch, &is_paused).unwrap());
+            wait_until("the commit pauses", || polls.load(Ordering::Relaxed) > 10);
+            assert_eq!(store.disk_bytes(), 0);
+            assert!(store.view().newest(Space::Pages, b"a", Lsn(1)).unwrap().is_some());
+            other_call(&store, directory.path());
+        });
+        assert!(began.elapsed() < PATIENCE);
+        assert!(store.disk_bytes() >= 8192);
     }
 }
 

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use deployment::{Settings, capture};
 use pg_quorum_tests::cluster::Cluster;
-use pg_quorum_tests::sql;
+use pg_quorum_tests::{c_library, sql};
 
 use crate::disks::ClusterOnDisks;
 
@@ -47,4 +47,32 @@ fn commits_wait_for_no_sync_of_a_new_wal_segment() {
         is_end_unwritten(cluster, &format!("pg_wal/{segment}"))
     });
     assert!(is_any_unsynced);
+}
+
+#[test]
+fn large_files_are_written_back_before_the_check_after_a_crash() {
+    let settings = Settings::default()
+        .with("autovacuum", "off")
+        .with("shared_buffers", "16MB")
+        .with("bgwriter_flush_after", "0");
+    let on_disks = ClusterOnDisks::start("pieces", settings);
+    let cluster = &on_disks.cluster;
+    let mut client = cluster.connect();
+    let load = |number| {
+        sql::execute(
+            &mut client,
+            &format!("CREATE TABLE t{number} AS SELECT generate_series(1, 200000)"),
+        );
+        sql::value(&mut client, &format!("SELECT pg_relation_filepath('t{number}')"))
+    };
+    // The kernel may have written one back.
+    let path = (0..4).map(load).find(|path| is_end_unwritten(cluster, path));
+    let path = path.expect("a file with dirty pages");
+    cluster.server.kill_everything().expect("kill the server");
+
+    let library = c_library::start_with_held_syncfs(cluster);
+    let is_unwritten = is_end_unwritten(cluster, &path);
+    std::fs::write(library.with_added_extension("passes"), "").expect("end the check");
+    cluster.wait_until_kept_pages_are_checked();
+    assert!(!is_unwritten);
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use deployment::{Server, capture};
+use rustix::process::{getpid, set_child_subreaper};
 
 use super::psql::psql;
 
@@ -13,6 +14,31 @@ const PATIENCE: Duration = Duration::from_secs(1800);
 const POLL: Duration = Duration::from_millis(5);
 /// How long to wait for a server's pid file before the server counts as not running.
 const PID_FILE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Makes this process the parent of the servers that it starts, like a service manager. Process 1 may take seconds to reap a killed
+/// server. No new one can start meanwhile, but the nodes catch up.
+pub struct Reaper(());
+
+impl Reaper {
+    pub fn begin() -> Result<Reaper> {
+        set_child_subreaper(Some(getpid())).context("become a subreaper")?;
+        Ok(Reaper(()))
+    }
+
+    /// Kills all processes of a server that was started since [`Reaper::begin`]. Returns the seconds until they are gone.
+    pub fn kill(self, server: &Server) -> Result<f64> {
+        let began = Instant::now();
+        server.kill_everything()?;
+        drop(self);
+        Ok(began.elapsed().as_secs_f64())
+    }
+}
+
+impl Drop for Reaper {
+    fn drop(&mut self) {
+        let _ = set_child_subreaper(None);
+    }
+}
 
 /// Starts a server. Returns the seconds until it has answered `query`, including the connection.
 pub fn seconds_to_answer(server: &Server, query: &str) -> Result<f64> {

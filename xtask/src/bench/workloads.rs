@@ -12,7 +12,7 @@ use super::peers::{Conditions, Peer};
 use super::profile::Profile;
 use super::psql::{psql, script, seconds_of};
 use super::setup::Bench;
-use super::start::{last_line, seconds_to_answer};
+use super::start::{Reaper, last_line, seconds_to_answer};
 use crate::report;
 
 const CLIENTS: u32 = 8;
@@ -91,15 +91,16 @@ pub fn copy(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     profile.report(figures, "1 MB of COPY")
 }
 
-/// Measures the time to the first answer after a SIGKILL at the end of a load.
+/// Measures the time from a SIGKILL at the end of a load to the first answer.
 pub fn restart_after_copy(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let peers = lineup(bench, &[]);
     let name = format!("restart_after_copy_{}_mb", bench.options.copy_mb);
     in_turns(&peers, bench.options.rounds, figures, &name, "s", |index| {
+        let reaper = Reaper::begin()?;
         let rig = peers[index].start(bench, Conditions::default())?;
         psql(&rig.server, &prepare_load(bench, &rig.server)?.0)?;
-        rig.server.kill_everything()?;
-        let seconds = seconds_to_answer(&rig.server, "TABLE loaded LIMIT 1")?;
+        let seconds_to_die = reaper.kill(&rig.server)?;
+        let seconds = seconds_to_die + seconds_to_answer(&rig.server, "TABLE loaded LIMIT 1")?;
         report::detail(&last_line(&rig.server, "attached to volume")?);
         Ok(seconds)
     })

@@ -124,21 +124,18 @@ fn is_wanted(engine: &Engine, applied: Lsn) -> bool {
     engine.store_demand.through() > applied
 }
 
-/// Sleeps while a server attaches, unless somebody waits for a round or the index needs its memory.
+/// Returns how much is left of the pause for a server that attaches. There is none if a round is wanted, or the index needs its memory.
+fn rest_of_pause(engine: &Engine, is_wanted: bool) -> Option<Duration> {
+    let expected_at = (*engine.attach_expected_at.lock())?;
+    let is_over = is_wanted || engine.is_memory_short.load(Ordering::Acquire) || engine.is_stopping();
+    let rest = engine.settings.attach_pause.checked_sub(expected_at.elapsed());
+    rest.filter(|_| !is_over)
+}
+
 fn pause_for_attach(engine: &Engine) {
-    loop {
-        let expected_at = *engine.attach_expected_at.lock();
-        let Some(rest) = expected_at.and_then(|at| engine.settings.attach_pause.checked_sub(at.elapsed()))
-        else {
-            return;
-        };
-        let applied = engine.state.read().applied;
-        let is_over = |wanted| {
-            wanted > applied || engine.is_memory_short.load(Ordering::Acquire) || engine.is_stopping()
-        };
-        if is_over(engine.store_demand.through()) {
-            return;
-        }
+    let applied = engine.state.read().applied;
+    while let Some(rest) = rest_of_pause(engine, is_wanted(engine, applied)) {
+        let is_over = |wanted| rest_of_pause(engine, wanted > applied).is_none();
         engine.store_demand.sleep(rest, is_over);
     }
 }
@@ -456,7 +453,9 @@ fn write_images(
         Counters::add(&engine.counters.images_written, 1);
         after_step();
     }
-    engine.store.commit(batch)?;
+    let applied = engine.state.read().applied;
+    let is_paused = || rest_of_pause(engine, is_wanted(engine, applied)).is_some();
+    engine.store.commit_with_pauses(batch, &is_paused)?;
     Ok(superseded)
 }
 

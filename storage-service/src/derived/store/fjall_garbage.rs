@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use fjall::{AbstractTree, Keyspace};
 use types::Lsn;
 
-use super::{FjallSettings, PageStore, Space, StoreBatch, StoreError, VersionKey};
+use super::{FjallSettings, FjallStore, PageStore, Space, StoreBatch, StoreError, VersionKey};
 use crate::disk::Room;
 
-/// Compaction begins when one in this many bytes is garbage, at 1.5 times the live images.
+/// Compaction begins when one in this many bytes is estimated to be garbage, at up to 1.5 times the live images.
 const GARBAGE_ONE_IN: u64 = 3;
 /// How long to wait after a compaction that had to keep deleted images for a view.
 const PAUSE_FOR_VIEWS: Duration = Duration::from_secs(10);
@@ -42,7 +42,8 @@ struct Usage {
     listed_bytes: u64,
     /// The part that the engine knows to be deleted.
     stale_bytes: u64,
-    /// An estimate of the part that is deleted without the engine knowing it yet.
+    /// An estimate of the part that is deleted without the engine knowing it yet. It is too high with several levels, because a
+    /// deletion stays until it reaches the last one.
     deleted_bytes: u64,
     /// Bytes of listed files that no snapshot and no clone shares.
     unshared_bytes: u64,
@@ -64,7 +65,7 @@ impl Collector {
     /// Compacts once if that is due, and the disk has `room` for it. Returns whether this has made progress.
     pub fn step(
         &mut self,
-        store: &impl PageStore,
+        store: &FjallStore,
         pages: &Keyspace,
         room: impl FnOnce() -> Option<Room>,
     ) -> Result<bool, StoreError> {
@@ -78,7 +79,7 @@ impl Collector {
         }
         // The engine's thread may have to wait for the compaction. With nothing left to flush, a snapshot does not.
         remove_obsolete(store)?;
-        pages.major_compact()?;
+        store.compact_all(Space::Pages)?;
         remove_obsolete(store)?;
         let after = Usage::of(pages);
         if after.deleted_bytes >= self.least_bytes {

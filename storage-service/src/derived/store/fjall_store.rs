@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use fjall::compaction::Leveled;
 use fjall::compaction::filter::Factory;
 use fjall::{
     AbstractTree, CompressionType, Database, Guard, Keyspace, KeyspaceCreateOptions, KvSeparationOptions,
@@ -39,6 +40,9 @@ pub struct FjallSettings {
     pub meta_memtable_bytes: u64,
     /// Maximum number of open files.
     pub open_files: usize,
+    /// Size of the files that hold the keys of pages, at about 30 bytes each. A compaction rewrites every such file that new keys
+    /// overlap, and one follows each four memtables, which have only some thousand keys.
+    pub key_file_bytes: u64,
     /// Size of the files that hold page images.
     pub value_file_bytes: u64,
     /// The part of such a file that may be garbage before it is rewritten.
@@ -52,6 +56,7 @@ impl Default for FjallSettings {
             pages_memtable_bytes: 16 << 20,
             meta_memtable_bytes: 4 << 20,
             open_files: 128,
+            key_file_bytes: 1 << 20,
             value_file_bytes: 64 << 20,
             garbage_share: 0.33,
         }
@@ -61,12 +66,17 @@ impl Default for FjallSettings {
 /// Number of engine threads that write out memtables and compact. With more than one, the first one spins while another
 /// compacts (fjall 3.1.13, `worker_pool.rs`).
 const THREADS: usize = 1;
-/// Commits wait while a space has this many memtables to write out, or this many runs to compact in level 0. These are the
-/// engine's own limits (`Keyspace::local_backpressure`).
+/// Commits wait while a space has this many memtables to write out. This is the engine's own limit (`Keyspace::local_backpressure`).
 const MOST_SEALED_MEMTABLES: usize = 4;
-const MOST_RUNS: usize = 30;
+/// Commits wait while the engine's thread has this many flushes in its queue, even if they have made those themselves. At 1,000, a
+/// rotation would wait for that thread while it holds the lock that the thread needs.
+const MOST_QUEUED_FLUSHES: usize = 64;
+/// Commits wait while a space has this many runs in level 0. A read looks into each, and a large store may stay at this limit.
+const MOST_RUNS: usize = 12;
 /// How often to check the progress of the engine's thread.
 const FLUSH_POLL: Duration = Duration::from_millis(2);
+/// How often to check whether a pause is over.
+const PAUSE_POLL: Duration = Duration::from_millis(10);
 
 /// The names of the keyspaces, in the order of [`Space`].
 const KEYSPACES: [&str; 2] = ["pages", "meta"];
@@ -79,8 +89,12 @@ pub struct FjallStore {
     directory: PathBuf,
     /// Shared by commits, and held exclusively while a snapshot is made.
     commits: RwLock<()>,
+    /// Shared by all calls that must not wait for a pause. Never held exclusively.
+    urgent_calls: RwLock<()>,
     /// Held while memtables are changed or rotated, so that no commit is split between two of them.
     memtables: Mutex<()>,
+    /// Held by the commit that compacts.
+    compaction: Mutex<()>,
     /// The sequence number after that of the last complete commit.
     applied: AtomicU64,
     collector: Mutex<Collector>,
@@ -151,7 +165,10 @@ impl FjallStore {
             .file_target_size(settings.value_file_bytes)
             .staleness_threshold(settings.garbage_share);
         let pages = database.keyspace(KEYSPACES[Space::Pages as usize], || {
-            KeyspaceCreateOptions::default().with_kv_separation(Some(separation))
+            let strategy = Leveled::default().with_table_target_size(settings.key_file_bytes);
+            KeyspaceCreateOptions::default()
+                .with_kv_separation(Some(separation))
+                .compaction_strategy(Arc::new(strategy))
         })?;
         let meta = database.keyspace(KEYSPACES[Space::Meta as usize], KeyspaceCreateOptions::default)?;
         writebacks[Space::Pages as usize].set_directory(pages.path());
@@ -159,7 +176,9 @@ impl FjallStore {
         Ok(FjallStore {
             directory: directory.to_owned(),
             commits: RwLock::default(),
+            urgent_calls: RwLock::default(),
             memtables: Mutex::default(),
+            compaction: Mutex::default(),
             applied: AtomicU64::default(),
             collector: Mutex::new(Collector::new(settings)),
             database,
@@ -177,6 +196,64 @@ impl FjallStore {
         }
     }
 
+    /// Returns the sequence number below which no view needs what has been replaced.
+    fn unused_below(&self) -> u64 {
+        self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
+    }
+
+    /// Merges all key files of a space. `Keyspace::major_compact` would write files of 64 MB (fjall 3.1.13), and the strategy merges
+    /// nothing into files of over 50 times its own size (lsm-tree 3.1.10, `pick_minimal_compaction`).
+    pub(super) fn compact_all(&self, space: Space) -> Result<(), StoreError> {
+        let tree = &self.keyspace(space).tree;
+        let compacted = tree.major_compact(self.settings.key_file_bytes, self.unused_below());
+        Ok(compacted.map_err(fjall::Error::from)?)
+    }
+
+    /// Returns when a space is below its limits. The engine's thread compacts once for each flush (fjall 3.1.13, `worker_tick`), which
+    /// is too seldom for several levels. So if that thread seems idle, this one compacts. The tree allows both at once.
+    fn catch_up(&self, space: Space) -> Result<(), StoreError> {
+        let keyspace = self.keyspace(space);
+        let tree = &keyspace.tree;
+        self.wait_while(|| {
+            keyspace.sealed_memtable_count() >= MOST_SEALED_MEMTABLES
+                || self.database.outstanding_flushes() >= MOST_QUEUED_FLUSHES
+        })?;
+        let is_behind = || tree.l0_run_count() >= MOST_RUNS;
+        let is_engine_busy = || self.database.active_compactions() + self.database.outstanding_flushes() > 0;
+        while is_behind() {
+            let _compaction = self.compaction.lock();
+            self.wait_while(|| is_behind() && is_engine_busy())?;
+            let manifest = tree.current_version().id();
+            if !is_behind() {
+                break;
+            }
+            let strategy = Arc::clone(&keyspace.config.compaction_strategy);
+            tree.compact(strategy, self.unused_below())
+                .map_err(fjall::Error::from)?;
+            if !is_engine_busy() && tree.current_version().id() == manifest {
+                // The strategy has found no files that it can merge.
+                self.compact_all(space)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn commit_batch(
+        &self,
+        batch: StoreBatch,
+        is_paused: Option<&dyn Fn() -> bool>,
+    ) -> Result<(), StoreError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        self.catch_up(Space::Pages)?;
+        self.catch_up(Space::Meta)?;
+        let _no_snapshot = self.commits.read();
+        self.apply(batch);
+        self.rotate(Space::Pages, self.settings.pages_memtable_bytes, is_paused)?;
+        self.rotate(Space::Meta, self.settings.meta_memtable_bytes, is_paused)
+    }
+
     /// Puts a batch into the memtables.
     fn apply(&self, batch: StoreBatch) {
         let _memtables = self.memtables.lock();
@@ -192,27 +269,39 @@ impl FjallStore {
         self.applied.store(sequence_number + 1, Ordering::Release);
     }
 
-    /// Begins a new memtable if the present one has `least_bytes`. Usually the engine's thread writes the old one out. With
-    /// incremental writeback, this thread does, like `AbstractTree::flush` (lsm-tree 3.1.10), unless an earlier one still waits.
-    fn rotate(&self, space: Space, least_bytes: u64) -> Result<(), StoreError> {
+    /// Begins a new memtable if the present one has `least_bytes`. With `is_paused` or incremental writeback, this thread writes the old one
+    /// out, like `AbstractTree::flush` (lsm-tree 3.1.10). Otherwise, or if an earlier one still waits, the engine's thread does.
+    fn rotate(
+        &self,
+        space: Space,
+        least_bytes: u64,
+        is_paused: Option<&dyn Fn() -> bool>,
+    ) -> Result<(), StoreError> {
         let (keyspace, writeback) = (self.keyspace(space), &self.writebacks[space as usize]);
         let tree = &keyspace.tree;
-        let memtables = self.memtables.lock();
-        let memtable = tree.active_memtable();
-        if memtable.size() < least_bytes {
+        if tree.active_memtable().size() < least_bytes {
             return Ok(());
         }
-        // Memtables must become files in order. The lock keeps the engine from writing this one, and later ones before it.
-        let is_ours = writeback.is_incremental() && keyspace.sealed_memtable_count() == 0;
-        let flush_lock = is_ours.then(|| tree.get_flush_lock());
-        if !keyspace.rotate_memtable()? || flush_lock.is_none() {
+        // Memtables must become files in order. The lock keeps the engine from writing this one, and later ones before it. It is
+        // taken first, because views may wait for `memtables`.
+        let flush_lock = (is_paused.is_some() || writeback.is_incremental()).then(|| tree.get_flush_lock());
+        let memtables = self.memtables.lock();
+        let memtable = tree.active_memtable();
+        let flush_lock = flush_lock.filter(|_| keyspace.sealed_memtable_count() == 0);
+        if memtable.size() < least_bytes || !keyspace.rotate_memtable()? || flush_lock.is_none() {
             return Ok(());
         }
         drop(memtables);
         let mut output = writeback.begin();
-        let entries = memtable.iter().inspect(|_| output.on_entry()).map(Ok);
+        let entries = memtable.iter().map(|entry| {
+            while is_paused.is_some_and(|is_paused| is_paused()) && !self.urgent_calls.is_locked() {
+                std::thread::sleep(PAUSE_POLL);
+            }
+            output.on_entry();
+            Ok(entry)
+        });
         if let Some((tables, values)) = tree.flush_to_tables(entries).map_err(fjall::Error::from)? {
-            let unused_below = self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+            let unused_below = self.unused_below();
             tree.register_tables(&tables, values.as_deref(), None, &[memtable.id()], unused_below)
                 .map_err(fjall::Error::from)?;
         }
@@ -262,23 +351,18 @@ impl PageStore for FjallStore {
     }
 
     fn commit(&self, batch: StoreBatch) -> Result<(), StoreError> {
-        if batch.is_empty() {
-            return Ok(());
-        }
-        let _no_snapshot = self.commits.read();
-        let is_behind = |keyspace: &Keyspace| {
-            keyspace.sealed_memtable_count() >= MOST_SEALED_MEMTABLES
-                || keyspace.tree.l0_run_count() >= MOST_RUNS
-        };
-        self.wait_while(|| is_behind(&self.pages) || is_behind(&self.meta))?;
-        self.apply(batch);
-        self.rotate(Space::Pages, self.settings.pages_memtable_bytes)?;
-        self.rotate(Space::Meta, self.settings.meta_memtable_bytes)
+        let _urgent = self.urgent_calls.read();
+        self.commit_batch(batch, None)
+    }
+
+    fn commit_with_pauses(&self, batch: StoreBatch, is_paused: &dyn Fn() -> bool) -> Result<(), StoreError> {
+        self.commit_batch(batch, Some(is_paused))
     }
 
     fn flush(&self, space: Space) -> Result<(), StoreError> {
+        let _urgent = self.urgent_calls.read();
         let keyspace = self.keyspace(space);
-        self.rotate(space, 0)?;
+        self.rotate(space, 0, None)?;
         self.wait_while(|| keyspace.sealed_memtable_count() > 0)?;
         // The engine syncs each value file, but not its directory entry (lsm-tree 3.1.10, `BlobTree`).
         let values = keyspace.path().join("blobs");
@@ -289,6 +373,7 @@ impl PageStore for FjallStore {
     }
 
     fn snapshot(&self, directory: &Path) -> Result<Box<dyn StoreView>, StoreError> {
+        let _urgent = self.urgent_calls.read();
         let _no_commits = self.commits.write();
         self.flush(Space::Pages)?;
         self.flush(Space::Meta)?;
@@ -459,7 +544,7 @@ mod tests {
                 is_done.store(true, Ordering::Relaxed);
             });
             while !is_done.load(Ordering::Relaxed) {
-                store.pages.major_compact().unwrap();
+                store.compact_all(Space::Pages).unwrap();
                 let view = store.view();
                 assert_eq!(newest(&*view, 0), newest(&*view, KEYS - 1));
             }

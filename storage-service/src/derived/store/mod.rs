@@ -142,6 +142,15 @@ pub trait PageStore: Send + Sync + 'static {
     /// The engine failed.
     fn commit(&self, batch: StoreBatch) -> Result<(), StoreError>;
 
+    /// Like [`PageStore::commit`], but writes full buffers out by itself if it can. It interrupts that work while `is_paused`,
+    /// unless another kind of commit, a flush or a snapshot is in progress. `is_paused` must not wait for any user of the store.
+    ///
+    /// # Errors
+    /// The engine failed.
+    fn commit_with_pauses(&self, batch: StoreBatch, _is_paused: &dyn Fn() -> bool) -> Result<(), StoreError> {
+        self.commit(batch)
+    }
+
     /// Waits until everything that has been committed to the space is on disk.
     ///
     /// # Errors
