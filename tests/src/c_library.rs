@@ -46,14 +46,23 @@ pub fn install(cluster: &Cluster, name: &str, functions: &[&str]) {
 /// # Panics
 /// As for [`build`], or if the server does not get that far.
 pub fn start_with_held_syncfs(cluster: &Cluster) -> PathBuf {
-    let (server, library) = (&cluster.server, build(cluster, "held_syncfs"));
+    let library = start_with_preloaded(cluster, "held_syncfs");
+    wait_for("the check has begun", Duration::from_secs(60), || {
+        cluster.server.pgdata.join("in_syncfs").exists()
+    });
+    library
+}
+
+/// Starts the server with `c/NAME.c` in `LD_PRELOAD`. Returns the library's path.
+///
+/// # Panics
+/// As for [`build`], or if the server does not start.
+pub fn start_with_preloaded(cluster: &Cluster, name: &str) -> PathBuf {
+    let (server, library) = (&cluster.server, build(cluster, name));
     let mut start = server.account.command(server.binaries.postgres("pg_ctl"));
     start
         .env("LD_PRELOAD", &library)
         .args(["start", "--wait", "--pgdata"]);
     capture(start.arg(&server.pgdata).arg("--log").arg(&server.log)).expect("pg_ctl start");
-    wait_for("the check has begun", Duration::from_secs(60), || {
-        server.pgdata.join("in_syncfs").exists()
-    });
     library
 }

@@ -415,6 +415,20 @@ fn nothing_is_kept_once_another_compute_has_had_the_volume() {
     check_everything(&cluster.server);
 }
 
+/// Loads the table `t`, kills the server, and calls `meanwhile` with the table's file. Also returns the result of [`look`].
+fn crash_with_table(name: &str, meanwhile: impl FnOnce(&Path)) -> (Cluster, String) {
+    let cluster = cluster(name, vec![]);
+    let mut client = cluster.connect();
+    load(&mut client, "t");
+    let expected = look(&mut client, "t");
+    let file = sql::value(&mut client, "SELECT pg_relation_filepath('t')");
+    sql::execute(&mut client, "CHECKPOINT");
+    wait_until_all_is_durable(&mut client);
+    kill_between_checks(&cluster);
+    meanwhile(&cluster.server.pgdata.join(file));
+    (cluster, expected)
+}
+
 /// A server that was killed and started again, and whose check for lost writes lasts until the test ends it.
 struct HeldCheck {
     cluster: Cluster,
@@ -424,17 +438,9 @@ struct HeldCheck {
 }
 
 impl HeldCheck {
-    /// Calls `meanwhile` with the file of `t` while the server is down.
+    /// See [`crash_with_table`].
     fn begin(name: &str, meanwhile: impl FnOnce(&Path)) -> HeldCheck {
-        let cluster = cluster(name, vec![]);
-        let (server, mut client) = (&cluster.server, cluster.connect());
-        load(&mut client, "t");
-        let expected = look(&mut client, "t");
-        let file = sql::value(&mut client, "SELECT pg_relation_filepath('t')");
-        sql::execute(&mut client, "CHECKPOINT");
-        wait_until_all_is_durable(&mut client);
-        kill_between_checks(&cluster);
-        meanwhile(&server.pgdata.join(file));
+        let (cluster, expected) = crash_with_table(name, meanwhile);
         let library = c_library::start_with_held_syncfs(&cluster);
         assert!(kept_at_start(&cluster).0 > 500);
         HeldCheck {
@@ -512,14 +518,27 @@ fn no_kept_page_is_read_before_the_write_out_or_after_it_has_failed() {
         let changed = "SELECT count(*) FROM t WHERE a < 500 AND b LIKE '%y%'";
         assert_eq!(sql::value(&mut cluster.connect(), changed), "0");
         check.end(outcome);
-        wait_for("the server has restarted", Duration::from_secs(60), || {
-            let log = cluster.server_log();
-            let after = log.split_once(reason);
-            after.is_some_and(|(_, after)| after.contains("ready to accept connections"))
-        });
-        assert_eq!(kept_at_start(cluster), (0, 0));
+        wait_for_restart_without_pages(cluster, reason);
         assert_eq!(look(&mut cluster.connect(), "t"), check.expected);
     }
+}
+
+fn wait_for_restart_without_pages(cluster: &Cluster, reason: &str) {
+    wait_for("the server has restarted", Duration::from_secs(60), || {
+        let log = cluster.server_log();
+        let after = log.split_once(reason);
+        after.is_some_and(|(_, after)| after.contains("ready to accept connections"))
+    });
+    assert_eq!(kept_at_start(cluster), (0, 0));
+}
+
+/// The write-out that follows would succeed, so only the write-back knows of the loss.
+#[test]
+fn a_write_that_is_lost_in_the_write_back_after_a_crash_costs_the_cache() {
+    let (cluster, expected) = crash_with_table("warm-write-back", change_rows);
+    c_library::start_with_preloaded(&cluster, "failing_write_back");
+    wait_for_restart_without_pages(&cluster, "a file system has lost writes: Input/output error");
+    assert_eq!(look(&mut cluster.connect(), "t"), expected);
 }
 
 /// The kernel reports a lost write once, so the next start's own write-out succeeds.

@@ -119,8 +119,11 @@ impl Watch {
     /// Sends findings, up to the first problem.
     fn run(mut self, findings: &Sender<Finding>) {
         std::thread::sleep(FIRST_AFTER);
-        if presence_file::table().is_write_out_due() {
-            write_back_in_pieces(&self.layout);
+        if presence_file::table().is_write_out_due()
+            && let Err(errno) = write_back_in_pieces(&self.layout)
+        {
+            let _ = findings.send(Finding::Problem(write_out::failure_message(Some(errno))));
+            return;
         }
         loop {
             let finding = self.look().unwrap_or_else(|error| {
@@ -167,8 +170,8 @@ impl Watch {
 }
 
 /// Sends the large files that a crash has left to the disk. The check would queue all of their dirty pages at once, and the first
-/// sessions' reads would wait behind them. Errors are left to the check.
-fn write_back_in_pieces(layout: &Layout) {
+/// sessions' reads would wait behind them. Files that cannot be opened are left to the check. Fails with the `errno` of a lost write.
+fn write_back_in_pieces(layout: &Layout) -> Result<(), i32> {
     let began = Instant::now();
     let has_time = || began.elapsed() < PIECES_FOR;
     let links = pgdata::read_directory(&layout.join("pg_tblspc")).unwrap_or_default();
@@ -188,11 +191,12 @@ fn write_back_in_pieces(layout: &Layout) {
             && let Ok(file) = File::open(entry.path())
         {
             let offsets = (0..metadata.len()).step_by(PIECE_BYTES as usize);
-            let _ = offsets
-                .take_while(|_| has_time())
-                .try_for_each(|offset| write_out::write_back(&file, offset, PIECE_BYTES));
+            for offset in offsets.take_while(|_| has_time()) {
+                write_out::write_back(&file, offset, PIECE_BYTES)?;
+            }
         }
     }
+    Ok(())
 }
 
 /// Describes a check that could not be completed.

@@ -85,16 +85,22 @@ pub fn run(directories: &[File], void_pages: impl FnOnce()) -> io::Result<WriteO
     })
 }
 
-/// Sends a range of a file to the disk, and waits until it has arrived. A failed write is still reported by the next [`run`], because
-/// the file system counts its errors apart from those of the file (`mapping_set_error`, Linux's include/linux/pagemap.h).
+/// Sends a range of a file to the disk, and waits until it has arrived. If a write was lost, marks the presence table as unreliable.
+/// Where the call is not supported, the range is left to the next [`run`].
 ///
 /// # Errors
-/// Those of `sync_file_range`.
-pub fn write_back(file: &File, offset: u64, bytes: u32) -> io::Result<()> {
+/// The `errno` of a lost write.
+pub fn write_back(file: &File, offset: u64, bytes: u32) -> Result<(), i32> {
     let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     // SAFETY: an open descriptor.
-    match unsafe { libc::sync_file_range(file.as_raw_fd(), offset.cast_signed(), bytes.into(), flags) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), offset.cast_signed(), bytes.into(), flags) } == 0 {
+        return Ok(());
+    }
+    match io::Error::last_os_error().raw_os_error() {
+        Some(errno @ (libc::EIO | libc::ENOSPC | libc::EDQUOT)) => {
+            presence_file::table().distrust();
+            Err(errno)
+        }
+        _ => Ok(()),
     }
 }
