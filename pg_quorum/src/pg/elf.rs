@@ -1,13 +1,15 @@
 //! The main program's image in memory: its ELF file, its load address, and the words that may be changed.
 //!
-//! The file is read through `/proc/self/exe`, so that a package upgrade under a running server cannot mix two binaries.
+//! The file is mapped through `/proc/self/exe`, so that a package upgrade under a running server cannot mix two binaries.
 //! Nothing here changes memory; [`super::patch`] does.
 
 use std::ffi::CStr;
+use std::fs::File;
 use std::ops::Range;
 
 use goblin::elf::program_header::{PT_GNU_RELRO, PT_PHDR};
 use goblin::elf::{Elf, header, reloc};
+use memmap2::Mmap;
 
 use super::patch::Patch;
 
@@ -47,12 +49,13 @@ struct ImportSlot {
 }
 
 impl MainProgram {
-    /// Reads and parses the running program.
+    /// Parses the running program.
     ///
     /// # Errors
     /// See [`ElfError`].
     pub fn load() -> Result<MainProgram, ElfError> {
-        let file = std::fs::read("/proc/self/exe")?;
+        // SAFETY: the kernel refuses writes to the file of a running program (ETXTBSY).
+        let file = unsafe { Mmap::map(&File::open("/proc/self/exe")?) }?;
         let elf = Elf::parse(&file)?;
         // SAFETY: getauxval has no preconditions.
         let headers_at = unsafe { libc::getauxval(libc::AT_PHDR) } as usize;

@@ -22,19 +22,16 @@ pub fn request() {
 
 /// Creates the block, all zeros. Called in `shmem_startup_hook`: at the postmaster's start, and at each crash restart,
 /// when the old block is gone.
+///
+/// The zeros are the kernel's: each start gets a new segment (`PGSharedMemoryCreate`, sysv_shmem.c 15.18), of which no byte is handed
+/// out twice (`ShmemAllocRaw`, shmem.c). Writing them again would fault in the 8 MB of the page slots before anything needs them.
 pub fn create() {
     let mut found = false;
     // SAFETY: shmem_startup_hook runs in the postmaster with shared memory in place. The block is
     // cache-line aligned (ShmemAlloc), SharedState needs no more (asserted below) and consists of atomics
     // and plain padding, for which zeros are valid.
-    let state = unsafe {
-        let state = pg_sys::ShmemInitStruct(NAME.as_ptr(), size_of::<SharedState>(), &raw mut found);
-        if !found {
-            std::ptr::write_bytes(state.cast::<u8>(), 0, size_of::<SharedState>());
-        }
-        state.cast::<SharedState>()
-    };
-    STATE.store(state, Ordering::Release);
+    let state = unsafe { pg_sys::ShmemInitStruct(NAME.as_ptr(), size_of::<SharedState>(), &raw mut found) };
+    STATE.store(state.cast(), Ordering::Release);
 }
 
 const _: () = assert!(align_of::<SharedState>() <= 128);
