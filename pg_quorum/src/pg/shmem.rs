@@ -29,7 +29,7 @@ pub fn create() {
     let mut found = false;
     // SAFETY: shmem_startup_hook runs in the postmaster with shared memory in place. The block is
     // cache-line aligned (ShmemAlloc), SharedState needs no more (asserted below) and consists of atomics
-    // and plain padding, for which zeros are valid.
+    // and plain padding, for which the kernel's zeros are valid.
     let state = unsafe { pg_sys::ShmemInitStruct(NAME.as_ptr(), size_of::<SharedState>(), &raw mut found) };
     STATE.store(state.cast(), Ordering::Release);
 }

@@ -86,10 +86,10 @@ pub fn run(directories: &[File], void_pages: impl FnOnce()) -> io::Result<WriteO
 }
 
 /// Sends a range of a file to the disk, and waits until it has arrived. If a write was lost, marks the presence table as unreliable.
-/// Where the call is not supported, the range is left to the next [`run`].
+/// After any other error, as where the call is not supported, the range is left to the next [`run`].
 ///
 /// # Errors
-/// The `errno` of a lost write.
+/// The `errno` of a lost write: `EIO`, `ENOSPC` or `EDQUOT`.
 pub fn write_back(file: &File, offset: u64, bytes: u32) -> Result<(), i32> {
     let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     // SAFETY: an open descriptor.

@@ -211,7 +211,7 @@ impl FjallStore {
 
     /// Returns when a space is below its limits. The engine's thread compacts once for each flush (fjall 3.1.13, `worker_tick`), which
     /// is too seldom for several levels. So if that thread seems idle, this one compacts. The tree allows both at once.
-    fn wait_for_room(&self, space: Space) -> Result<(), StoreError> {
+    fn wait_until_below_limits(&self, space: Space) -> Result<(), StoreError> {
         let keyspace = self.keyspace(space);
         let tree = &keyspace.tree;
         self.wait_while(|| {
@@ -246,8 +246,8 @@ impl FjallStore {
         if batch.is_empty() {
             return Ok(());
         }
-        self.wait_for_room(Space::Pages)?;
-        self.wait_for_room(Space::Meta)?;
+        self.wait_until_below_limits(Space::Pages)?;
+        self.wait_until_below_limits(Space::Meta)?;
         let _no_snapshot = self.commits.read();
         self.apply(batch);
         self.rotate(Space::Pages, self.settings.pages_memtable_bytes, is_paused)?;
