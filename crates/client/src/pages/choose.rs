@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use types::SegmentMember;
 
 use super::ReadStats;
@@ -89,8 +90,8 @@ impl Standing {
         }
     }
 
-    /// How long to wait before asking another segment as well.
-    pub fn hedge_after(&mut self, blocks: usize) -> Duration {
+    /// Returns the time after which this segment's answer is unusually late.
+    fn late_after(&mut self, blocks: usize) -> Duration {
         self.latency(blocks)
             .p95()
             .unwrap_or(HEDGE_UNKNOWN)
@@ -150,9 +151,23 @@ pub(super) fn order(ranks: impl Iterator<Item = Rank>, dice: u32) -> Vec<usize> 
     let awake = ranked.iter().filter(|(rank, _)| !rank.rests).count();
     if dice.is_multiple_of(EXPLORE_ONE_IN) && awake > 1 {
         let other = 1 + (dice / EXPLORE_ONE_IN) as usize % (awake - 1);
-        ranked.swap(0, other);
+        ranked[..=other].rotate_right(1);
     }
     ranked.into_iter().map(|(_, index)| index).collect()
+}
+
+/// Returns how long to wait for `asked` before asking `next` as well: until the better of the two would be late.
+///
+/// A slow segment's own percentile would not do. Its dropped requests last a little longer than this wait, so the wait would grow until
+/// readers wait for that segment's answers.
+pub(super) fn hedge_after(
+    asked: &Mutex<Standing>,
+    next: &Mutex<Standing>,
+    blocks: usize,
+    now: Instant,
+) -> Duration {
+    let better = std::cmp::min_by_key(asked, next, |standing| standing.lock().rank(blocks, now));
+    better.lock().late_after(blocks)
 }
 
 #[cfg(test)]
@@ -180,7 +195,28 @@ mod tests {
         let mut standings = [standing(ms(3)), standing(ms(1)), standing(ms(2))];
         assert_eq!(order_of(&mut standings, 1), [1, 2, 0]);
         assert_eq!(order_of(&mut standings, 0), [2, 1, 0]);
-        assert_eq!(order_of(&mut standings, EXPLORE_ONE_IN), [0, 2, 1]);
+        assert_eq!(order_of(&mut standings, EXPLORE_ONE_IN), [0, 1, 2]);
+    }
+
+    #[test]
+    fn reads_that_try_a_slow_segment_do_not_wait_longer_and_longer() {
+        let (usual, now) = (Duration::from_millis(3), Instant::now());
+        let [slow, fast] = [usual, usual].map(standing).map(Mutex::new);
+        for _ in 0..200 {
+            let wait = hedge_after(&slow, &fast, 1, now);
+            assert_eq!(wait, usual);
+            slow.lock().on_asked(false);
+            slow.lock().on_done(1, wait + usual, RequestEnd::Dropped);
+        }
+        assert!(fast.lock().rank(1, now) < slow.lock().rank(1, now));
+    }
+
+    #[test]
+    fn a_segment_that_has_failed_does_not_shorten_the_wait_for_another() {
+        let (ms, now) = (Duration::from_millis, Instant::now());
+        let [slow, failed] = [ms(40), ms(3)].map(standing).map(Mutex::new);
+        failed.lock().on_failure("no route".into(), now);
+        assert_eq!(hedge_after(&slow, &failed, 1, now), ms(40));
     }
 
     #[test]
@@ -203,7 +239,7 @@ mod tests {
             standings[1].on_done(1, Duration::from_micros(10), RequestEnd::Dropped);
         }
         assert_eq!(order_of(&mut standings, 1), [0, 1]);
-        assert_eq!(standings[1].hedge_after(1), ms(9));
+        assert_eq!(standings[1].late_after(1), ms(9));
         assert_eq!(standings[1].under_way, 0);
         for _ in 0..30 {
             standings[0].on_asked(false);

@@ -3,7 +3,7 @@
 //! A read needs no quorum: a segment answers only under the reader's own epoch, so any answer is right. All that
 //! remains is to ask the segment that answers soonest, which is the one with the lowest observed latency. Occasionally
 //! another one is asked, so that the estimates stay accurate. A second segment is asked when the first one takes longer
-//! than it does nineteen times out of twenty, and the next one after any error.
+//! than the better of the two does nineteen times out of twenty, and the next one after any error.
 //!
 //! Dropping the future of a read cancels it. A [`PageReader`] may be shared by many tasks.
 

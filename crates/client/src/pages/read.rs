@@ -8,7 +8,7 @@ use futures::stream::FuturesUnordered;
 use quorum::{QuorumSet, Refusal};
 
 use super::PageReader;
-use super::choose::RequestEnd;
+use super::choose::{self, RequestEnd};
 use crate::{CallError, Fenced};
 
 /// Requests of one read that may be under way at the same time.
@@ -96,10 +96,10 @@ async fn round<Q: Question>(
             let Some(index) = candidates.pop_front() else {
                 return Err(failures);
             };
-            hedge_after = reader.segments[index]
-                .standing
-                .lock()
-                .hedge_after(question.blocks());
+            if let Some(&next) = candidates.front() {
+                let [asked, next] = [index, next].map(|index| &reader.segments[index].standing);
+                hedge_after = choose::hedge_after(asked, next, question.blocks(), Instant::now());
+            }
             under_way.push(ask(reader, index, question, false));
         }
         let may_hedge = under_way.len() < MAX_UNDER_WAY && !candidates.is_empty();
