@@ -15,7 +15,7 @@ use super::setup::{Bench, Rig};
 use crate::report;
 
 /// A turn lasts a second longer for this many clients, because the first transactions of a session are slow.
-const CLIENTS_PER_SECOND: u32 = 32;
+pub const CLIENTS_PER_SECOND: u32 = 32;
 
 pub struct Comparison {
     /// pg_quorum comes first.

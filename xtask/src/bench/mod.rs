@@ -92,6 +92,10 @@ pub struct BenchOptions {
     /// Use this pgbench scale.
     #[arg(long, default_value_t = 20, default_value_if("quick", "true", "10"))]
     scale: u32,
+    /// Use these numbers of clients, such as 1,8,32, in the benchmarks where and where-disk. The most is 64, because reading
+    /// the counters of more would distort the round.
+    #[arg(long, value_name = "NUMBERS", value_delimiter = ',', default_values_t = [8], value_parser = clap::value_parser!(u32).range(1..=64))]
+    where_clients: Vec<u32>,
     /// Send this much WAL to the node in the benchmark ingest, in MB.
     #[arg(long, default_value_t = 10_000)]
     ingest_mb: u32,
@@ -152,18 +156,19 @@ type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 const QUICK: Range<usize> = 1..4;
 const USUAL: Range<usize> = 0..9;
 
-const BENCHMARKS: [(&str, Benchmark); 38] = [
+const BENCHMARKS: [(&str, Benchmark); 39] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
     ("commit", commit::run),
     ("commit-tmpfs", commit::on_tmpfs),
-    ("where", processor_time::of_a_transaction),
+    ("where", processor_time::on_tmpfs),
     ("commit-delay", commit::with_delay),
     ("workloads", workloads::run),
     ("copy", workloads::copy),
     ("idle", processor_time::when_idle),
     ("steady", steady::run),
+    ("where-disk", processor_time::on_disk),
     ("restart-after-copy", workloads::restart_after_copy),
     ("beside-a-load", beside_a_load::run),
     ("index-extensions", index_extensions::run),

@@ -5,38 +5,86 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::comparison::Comparison;
+use super::comparison::{CLIENTS_PER_SECOND, Comparison};
 use super::figure::Figures;
 use super::peers::{Conditions, Peer};
 use super::profile::Profile;
 use super::psql::{Session, pgbench, psql_in};
 use super::setup::Bench;
+use crate::report;
 
-const CLIENTS: u32 = 8;
+/// How long to let the sessions run before a round, because their first transactions are slow.
+const WARM_UP: Duration = Duration::from_millis(300);
+/// How much longer than a round to run pgbench. The time of a session that ends within the round is not counted.
+const SPARE_SECONDS: u32 = 1;
+/// How often to check whether pgbench's sessions have connected.
+const CONNECTION_POLL: Duration = Duration::from_millis(20);
+const COUNT_SESSIONS: &str = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'";
 /// The background writer logs the running transactions within 15 s of the last WAL, and nodes stay awake for 30 s after that.
 const SETTLING: Duration = Duration::from_secs(60);
 const IDLE_ROUND: Duration = Duration::from_secs(10);
 
-pub fn of_a_transaction(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+pub fn on_tmpfs(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let conditions = Conditions {
         is_on_tmpfs: true,
         ..Conditions::default()
     };
+    profile_peers(bench, figures, conditions, "tmpfs")
+}
+
+pub fn on_disk(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    profile_peers(bench, figures, Conditions::default(), "disk")
+}
+
+fn profile_peers(
+    bench: &Bench<'_>,
+    figures: &mut Figures,
+    conditions: Conditions,
+    place: &str,
+) -> Result<()> {
     let comparison = Comparison::filled(bench, &[Peer::Stock, Peer::Receivers], conditions)?;
+    for &clients in &bench.options.where_clients {
+        profile_transactions(bench, figures, &comparison, place, clients)?;
+    }
+    Ok(())
+}
+
+fn profile_transactions(
+    bench: &Bench<'_>,
+    figures: &mut Figures,
+    comparison: &Comparison,
+    place: &str,
+    clients: u32,
+) -> Result<()> {
+    let name = format!("transaction_cpu_{place}_{clients}_clients");
+    // Many sessions need this much more time both to connect and to warm up.
+    let extra_seconds = clients / CLIENTS_PER_SECOND;
     let mut profile = Profile::default();
-    let totals = comparison.measure(figures, "transaction_cpu", "us", |peer, rig| {
+    let totals = comparison.measure(figures, &name, "us", |peer, rig| {
         std::thread::scope(|scope| {
             let mut session = Session::open(&rig.server)?;
-            // The sessions must outlast the round.
-            let load = scope.spawn(|| pgbench(&rig.server, CLIENTS, bench.options.seconds + 1));
-            sleep(Duration::from_millis(300));
+            let load = scope.spawn(|| {
+                pgbench(
+                    &rig.server,
+                    clients,
+                    bench.options.seconds + SPARE_SECONDS + 2 * extra_seconds,
+                )
+            });
+            while !load.is_finished() && session.number(COUNT_SESSIONS)? < clients.into() {
+                sleep(CONNECTION_POLL);
+            }
+            sleep(WARM_UP + Duration::from_secs(extra_seconds.into()));
             let round = profile.record(peer, rig, || {
                 let mut next_xid = || session.number("SELECT pg_snapshot_xmax(pg_current_snapshot())");
                 let first = next_xid()?;
                 sleep(Duration::from_secs(bench.options.seconds.into()));
                 Ok(next_xid()? - first)
             })?;
+            let has_lasted = session.number(COUNT_SESSIONS)? >= clients.into();
             load.join().expect("pgbench's thread does not panic")?;
+            if !has_lasted {
+                report::detail("warning: pgbench ended before the round, so this round lacks its backends");
+            }
             Ok(round.microseconds())
         })
     })?;
@@ -44,13 +92,16 @@ pub fn of_a_transaction(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> 
     if let [Some(ours), Some(stock), Some(baseline)] = [Peer::Quorum, Peer::Stock, Peer::Baseline].map(total)
     {
         figures.compare(
-            "transaction_cpu_beyond_stock_against_baseline",
+            &format!("{name}_beyond_stock_against_baseline"),
             ours - stock,
             baseline - stock,
             "us",
         )?;
     }
-    profile.report(figures, "a transaction of TPC-B on tmpfs")
+    profile.report(
+        figures,
+        &format!("a transaction of TPC-B ({place}, clients: {clients})"),
+    )
 }
 
 pub fn when_idle(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
