@@ -20,6 +20,7 @@ mod derived_unchanged;
 mod derived_writeback;
 mod failovers;
 mod full_node;
+mod hedged_reads;
 mod hot_log;
 mod idle_nodes;
 mod keepalive;

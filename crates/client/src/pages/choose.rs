@@ -156,7 +156,7 @@ pub(super) fn order(ranks: impl Iterator<Item = Rank>, dice: u32) -> Vec<usize> 
     ranked.into_iter().map(|(_, index)| index).collect()
 }
 
-/// Returns how long to wait for `asked` before asking `next` as well: until the better of the two would be late.
+/// Returns how long to wait for `asked` before asking `next` as well: until it is late, or a better `next` would be.
 ///
 /// A slow segment's own percentile would not do. Its dropped requests last a little longer than this wait, so the wait would grow until
 /// readers wait for that segment's answers.
@@ -166,8 +166,12 @@ pub(super) fn hedge_after(
     blocks: usize,
     now: Instant,
 ) -> Duration {
-    let better = std::cmp::min_by_key(asked, next, |standing| standing.lock().rank(blocks, now));
-    better.lock().late_after(blocks)
+    let [asked_rank, next_rank] = [asked, next].map(|standing| standing.lock().rank(blocks, now));
+    let own = asked.lock().late_after(blocks);
+    match next_rank < asked_rank {
+        true => own.min(next.lock().late_after(blocks)),
+        false => own,
+    }
 }
 
 #[cfg(test)]

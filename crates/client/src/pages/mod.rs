@@ -2,8 +2,8 @@
 //!
 //! A read needs no quorum: a segment answers only under the reader's own epoch, so any answer is right. All that
 //! remains is to ask the segment that answers soonest, which is the one with the lowest observed latency. Occasionally
-//! another one is asked, so that the estimates stay accurate. A second segment is asked when the first one takes longer
-//! than the better of the two does nineteen times out of twenty, and the next one after any error.
+//! another one is asked, in case it has become as fast. A second segment is asked when the first one takes longer
+//! than it, or a better second one, does nineteen times out of twenty. A third is asked much later, and the next one after any error.
 //!
 //! Dropping the future of a read cancels it. A [`PageReader`] may be shared by many tasks.
 

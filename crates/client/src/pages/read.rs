@@ -11,8 +11,10 @@ use super::PageReader;
 use super::choose::{self, RequestEnd};
 use crate::{CallError, Fenced};
 
-/// Requests of one read that may be under way at the same time.
-const MAX_UNDER_WAY: usize = 2;
+/// Requests of one read that may be under way at the same time: one more than a zone has segments.
+const MAX_UNDER_WAY: usize = 3;
+/// How many times as long to wait for two segments as for one. If both are late, all may be busy, and a third request adds to that.
+const HEDGE_BACKOFF: u32 = 8;
 /// How long to pause before asking the segments again when all of them have failed.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -103,13 +105,14 @@ async fn round<Q: Question>(
             under_way.push(ask(reader, index, question, false));
         }
         let may_hedge = under_way.len() < MAX_UNDER_WAY && !candidates.is_empty();
+        let backoff = if under_way.len() > 1 { HEDGE_BACKOFF } else { 1 };
         tokio::select! {
             biased;
             Some((index, answer)) = under_way.next() => match answer {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failures.push((index, failure)),
             },
-            () = tokio::time::sleep(hedge_after), if may_hedge => {
+            () = tokio::time::sleep(hedge_after * backoff), if may_hedge => {
                 if let Some(index) = candidates.pop_front() {
                     under_way.push(ask(reader, index, question, true));
                 }
