@@ -3,20 +3,20 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 
 use super::comparison::{CLIENTS_PER_SECOND, Comparison};
 use super::figure::Figures;
 use super::peers::{Conditions, Peer};
-use super::profile::Profile;
+use super::profile::{Profile, Round};
 use super::psql::{Session, pgbench, psql_in};
-use super::setup::Bench;
+use super::setup::{Bench, Rig};
 use crate::report;
 
 /// How long to let the sessions run before a round, because their first transactions are slow.
 const WARM_UP: Duration = Duration::from_millis(300);
-/// How much longer than a round to run pgbench. The time of a session that ends within the round is not counted.
-const SPARE_SECONDS: u32 = 1;
+/// How much longer than a round to run pgbench, in each attempt.
+const SPARE_SECONDS: [u32; 3] = [1, 3, 9];
 /// How often to check whether pgbench's sessions have connected.
 const CONNECTION_POLL: Duration = Duration::from_millis(20);
 const COUNT_SESSIONS: &str = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'";
@@ -57,36 +57,17 @@ fn profile_transactions(
     clients: u32,
 ) -> Result<()> {
     let name = format!("transaction_cpu_{place}_{clients}_clients");
-    // Many sessions need this much more time both to connect and to warm up.
-    let extra_seconds = clients / CLIENTS_PER_SECOND;
     let mut profile = Profile::default();
     let totals = comparison.measure(figures, &name, "us", |peer, rig| {
-        std::thread::scope(|scope| {
-            let mut session = Session::open(&rig.server)?;
-            let load = scope.spawn(|| {
-                pgbench(
-                    &rig.server,
-                    clients,
-                    bench.options.seconds + SPARE_SECONDS + 2 * extra_seconds,
-                )
-            });
-            while !load.is_finished() && session.number(COUNT_SESSIONS)? < clients.into() {
-                sleep(CONNECTION_POLL);
+        for spare_seconds in SPARE_SECONDS {
+            match measure_round(rig, clients, bench.options.seconds, spare_seconds)? {
+                Some(round) => return Ok(profile.add(peer, round).microseconds()),
+                None => report::detail("a round is discarded, because pgbench did not run until its end"),
             }
-            sleep(WARM_UP + Duration::from_secs(extra_seconds.into()));
-            let round = profile.record(peer, rig, || {
-                let mut next_xid = || session.number("SELECT pg_snapshot_xmax(pg_current_snapshot())");
-                let first = next_xid()?;
-                sleep(Duration::from_secs(bench.options.seconds.into()));
-                Ok(next_xid()? - first)
-            })?;
-            let has_lasted = session.number(COUNT_SESSIONS)? >= clients.into();
-            load.join().expect("pgbench's thread does not panic")?;
-            if !has_lasted {
-                report::detail("warning: pgbench ended before the round, so this round lacks its backends");
-            }
-            Ok(round.microseconds())
-        })
+        }
+        bail!(
+            "the machine is too busy to profile {clients} clients; stop other work, or lower --where-clients"
+        )
     })?;
     let total = |wanted| Some(totals[comparison.rigs.iter().position(|(peer, _)| *peer == wanted)?]);
     if let [Some(ours), Some(stock), Some(baseline)] = [Peer::Quorum, Peer::Stock, Peer::Baseline].map(total)
@@ -104,16 +85,39 @@ fn profile_transactions(
     )
 }
 
+/// Measures `seconds` of TPC-B. Returns `None` if pgbench ended too early, because the counters of its sessions are then lost.
+fn measure_round(rig: &Rig, clients: u32, seconds: u32, spare_seconds: u32) -> Result<Option<Round>> {
+    // Many sessions need this much more time both to connect and to warm up.
+    let extra_seconds = clients / CLIENTS_PER_SECOND;
+    let mut session = Session::open(&rig.server)?;
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| pgbench(&rig.server, clients, seconds + spare_seconds + 2 * extra_seconds));
+        while !load.is_finished() && session.number(COUNT_SESSIONS)? < clients.into() {
+            sleep(CONNECTION_POLL);
+        }
+        sleep(WARM_UP + Duration::from_secs(extra_seconds.into()));
+        let round = Round::measure(rig, || {
+            let mut next_xid = || session.number("SELECT pg_snapshot_xmax(pg_current_snapshot())");
+            let first = next_xid()?;
+            sleep(Duration::from_secs(seconds.into()));
+            Ok(next_xid()? - first)
+        })?;
+        let has_lasted = session.number(COUNT_SESSIONS)? >= clients.into();
+        load.join().expect("pgbench's thread does not panic")?;
+        Ok(has_lasted.then_some(round))
+    })
+}
+
 pub fn when_idle(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let comparison = Comparison::start(bench, &[], Conditions::default())?;
     settle(&comparison)?;
     let mut profile = Profile::default();
     comparison.measure(figures, "idle_second_cpu", "us", |peer, rig| {
-        let round = profile.record(peer, rig, || {
+        let round = Round::measure(rig, || {
             sleep(IDLE_ROUND);
             Ok(IDLE_ROUND.as_secs_f64())
         })?;
-        Ok(round.microseconds())
+        Ok(profile.add(peer, round).microseconds())
     })?;
     profile.report(figures, "an idle second")
 }

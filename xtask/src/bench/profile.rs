@@ -43,29 +43,18 @@ struct Usage {
 struct Threads(BTreeMap<(String, u32), Usage>);
 
 impl Profile {
-    /// Adds a round. `work` returns how many units it has done. A session that ends before `work` does is not counted as
-    /// the peer's, but with the rest of the machine.
-    pub fn record(&mut self, peer: Peer, rig: &Rig, work: impl FnOnce() -> Result<f64>) -> Result<&Round> {
-        let (threads, before, started) = (Threads::of(rig)?, ProcessorTicks::now()?, Instant::now());
-        let units = work()?;
-        let (elapsed, after) = (started.elapsed(), ProcessorTicks::now()?);
-        let idle = after.idle + after.waiting_for_disk - before.idle - before.waiting_for_disk;
-        let microseconds = |ticks| 1e6 * ticks / TICKS_PER_SECOND / units;
+    /// Adds a round, and returns it.
+    pub fn add(&mut self, peer: Peer, round: Round) -> &Round {
         let rounds = self.0.entry(peer.name()).or_default();
-        rounds.push(Round {
-            units_per_second: units / elapsed.as_secs_f64(),
-            by_kind: Threads::of(rig)?.since(&threads, units),
-            idle_microseconds: microseconds(idle),
-            busy_microseconds: microseconds(after.available - before.available - idle),
-        });
-        Ok(&rounds[rounds.len() - 1])
+        rounds.push(round);
+        &rounds[rounds.len() - 1]
     }
 
     /// Adds a round in which one session runs statements that do `units` of work. Returns the units per second.
     pub fn record_statements(&mut self, peer: Peer, rig: &Rig, statements: &str, units: u32) -> Result<f64> {
         let mut session = Session::open(&rig.server)?;
-        let round = self.record(peer, rig, || session.run(statements).map(|_| units.into()))?;
-        Ok(round.units_per_second)
+        let round = Round::measure(rig, || session.run(statements).map(|_| units.into()))?;
+        Ok(self.add(peer, round).units_per_second)
     }
 
     /// Reports the medians for each peer and kind of thread. `work` names one unit, such as "a table".
@@ -102,6 +91,22 @@ impl Profile {
 }
 
 impl Round {
+    /// Runs `work`, which returns how many units it has done. A session that ends before `work` does is not counted as
+    /// the peer's, but with the rest of the machine.
+    pub fn measure(rig: &Rig, work: impl FnOnce() -> Result<f64>) -> Result<Round> {
+        let (threads, before, started) = (Threads::of(rig)?, ProcessorTicks::now()?, Instant::now());
+        let units = work()?;
+        let (elapsed, after) = (started.elapsed(), ProcessorTicks::now()?);
+        let idle = after.idle + after.waiting_for_disk - before.idle - before.waiting_for_disk;
+        let microseconds = |ticks| 1e6 * ticks / TICKS_PER_SECOND / units;
+        Ok(Round {
+            units_per_second: units / elapsed.as_secs_f64(),
+            by_kind: Threads::of(rig)?.since(&threads, units),
+            idle_microseconds: microseconds(idle),
+            busy_microseconds: microseconds(after.available - before.available - idle),
+        })
+    }
+
     /// Returns the processor time of the server and its copies.
     pub fn microseconds(&self) -> f64 {
         self.by_kind.values().map(|usage| usage.microseconds).sum()
