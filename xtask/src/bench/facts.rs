@@ -1,10 +1,11 @@
 //! The machine and the configuration, without which a figure cannot be repeated.
 
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use deployment::{capture, is_profile_guided};
 
 use super::comparison::lineup;
@@ -35,6 +36,7 @@ pub fn report(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             "disk",
             format!("writing and syncing 8 kB takes {:.2} ms", sync_ms(bench)?),
         ),
+        ("file system", file_system(&bench.root)?),
         (
             "server",
             capture(Command::new(bench.binaries.postgres("postgres")).arg("--version"))?,
@@ -78,6 +80,27 @@ fn field(file: &str, name: &str) -> Result<String> {
         .lines()
         .find_map(|line| Some(line.strip_prefix(name)?.split_once(':')?.1));
     Ok(value.unwrap_or("unknown").trim().to_owned())
+}
+
+/// Describes the file system of a directory. A journal makes it slower to sync a new file, which [`sync_ms`] does not show.
+fn file_system(directory: &Path) -> Result<String> {
+    let arguments = ["--noheadings", "--raw", "--output=FSTYPE,MAJ:MIN", "--target"];
+    let mounts = capture(Command::new("findmnt").args(arguments).arg(directory))?;
+    // Of several mounts in one place, the last hides the others.
+    let mount = mounts.lines().last().and_then(|line| line.split_once(' '));
+    let (kind, numbers) =
+        mount.with_context(|| format!("findmnt found no file system for {}", directory.display()))?;
+    let Ok(device) = std::fs::read_link(format!("/sys/dev/block/{numbers}")) else {
+        return Ok(kind.to_owned());
+    };
+    let device = device.file_name().unwrap_or_default().to_string_lossy();
+    // See `journal_task_show` in Linux's fs/ext4/sysfs.c.
+    let journal = match std::fs::read_to_string(format!("/sys/fs/ext4/{device}/journal_task")) {
+        Ok(task) if task.trim() == "<none>" => " without a journal",
+        Ok(_) => " with a journal",
+        Err(_) => "",
+    };
+    Ok(format!("{kind}{journal}, on the device {device}"))
 }
 
 fn sync_ms(bench: &Bench<'_>) -> Result<f64> {
