@@ -82,7 +82,7 @@ fn field(file: &str, name: &str) -> Result<String> {
     Ok(value.unwrap_or("unknown").trim().to_owned())
 }
 
-/// Describes the file system of a directory. A journal makes it slower to sync a new file, which [`sync_ms`] does not show.
+/// Describes the file system of a directory. It may affect the time to sync a new file, which [`sync_ms`] does not show.
 fn file_system(directory: &Path) -> Result<String> {
     let arguments = ["--noheadings", "--raw", "--output=FSTYPE,MAJ:MIN", "--target"];
     let mounts = capture(Command::new("findmnt").args(arguments).arg(directory))?;
