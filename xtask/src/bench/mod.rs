@@ -61,7 +61,7 @@ use crate::{report, setup as machine};
 
 #[derive(Args, Clone)]
 pub struct BenchOptions {
-    /// Run these benchmarks [default: the comparison with peers, from ddl to steady]. See docs/performance.md.
+    /// Run these benchmarks [default: the comparison with peers, from ddl to steady]. See docs/benchmarking.md.
     #[arg(value_parser = BENCHMARKS.map(|(name, _)| name))]
     names: Vec<String>,
     /// Make the runs shorter and the tables smaller, and by default run only commit, commit-tmpfs and where.
