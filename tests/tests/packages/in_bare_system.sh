@@ -1,4 +1,4 @@
-# Runs in a bare Debian without a network: the README's commands, then checks. $1 is PostgreSQL's major version.
+# Runs in a bare Debian without a network: the manual's commands, then checks. $1 is PostgreSQL's major version.
 set -euo pipefail
 trap 'echo "failed: $BASH_COMMAND" >&2; tail -n 30 /downloads/*.log /var/log/postgresql/* >&2' ERR
 major=$1
@@ -26,7 +26,7 @@ eventually() {
 }
 
 SECONDS=0
-source readme.sh >readme.log
+source manual.sh >manual.log
 echo "from apt install to the first answered query: $SECONDS s, without the downloads"
 test -z "$(type -p cc gcc clang rustc || true)"
 

@@ -17,10 +17,10 @@ fn packages(major: PgMajor) -> Vec<PathBuf> {
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
-/// Returns the first commands of the README, for this version.
-fn readme_commands(major: PgMajor) -> String {
-    let readme = fs::read_to_string(workspace_root().join("README.md")).unwrap();
-    let (_, rest) = readme.split_once("```sh\n").unwrap();
+/// Returns the first commands of docs/installing.md, for this version.
+fn manual_commands(major: PgMajor) -> String {
+    let manual = fs::read_to_string(workspace_root().join("docs/installing.md")).unwrap();
+    let (_, rest) = manual.split_once("```sh\n").unwrap();
     let (commands, _) = rest.split_once("```").unwrap();
     commands.replace(" 17", &format!(" {major}"))
 }
@@ -33,7 +33,7 @@ fn install_and_run(major: PgMajor) {
     let downloads = root.join("downloads");
     fs::create_dir_all(&downloads).unwrap();
     capture(Command::new("cp").args(packages(major)).arg(&downloads)).unwrap();
-    fs::write(downloads.join("readme.sh"), readme_commands(major)).unwrap();
+    fs::write(downloads.join("manual.sh"), manual_commands(major)).unwrap();
     fs::write(downloads.join("test.sh"), include_str!("in_bare_system.sh")).unwrap();
     let archive = bare_root_archive(&Binaries::of(major)).unwrap();
     let mut unpack = as_root("tar").unwrap();
@@ -71,7 +71,7 @@ fn install_and_run(major: PgMajor) {
 }
 
 #[test]
-fn the_commands_of_the_readme_work_in_a_bare_debian_12_and_a_bare_debian_13() {
+fn the_commands_of_the_manual_work_in_a_bare_debian_12_and_a_bare_debian_13() {
     std::thread::scope(|scope| {
         for major in [PgMajor::V15, PgMajor::V17] {
             scope.spawn(move || install_and_run(major));
