@@ -1,22 +1,31 @@
 //! pg_quorum: an unmodified PostgreSQL server whose log and pages live on six storage nodes.
 //!
-//! Loaded by `shared_preload_libraries`. Sessions see the ordinary server. Below them,
+//! Loaded by `shared_preload_libraries`. Sessions see the ordinary server. Below them are these layers, each of which imports
+//! only those after it:
 //!
 //! - [`hooks`] is where PostgreSQL calls this library: in place of its storage manager and of a few file calls;
+//! - [`sql_functions`] are the functions and views for users;
+//! - [`workers`] make room in the cache, and log free space maps;
 //! - [`reads`] gets pages that are not in the local files;
-//! - [`cache`] knows which pages the local files hold;
 //! - [`link`] is the background worker that talks to the storage nodes;
-//! - [`workers`] are the others: they make room in the cache, and log free space maps;
 //! - [`attach`] makes the data directory ready at each start;
+//! - [`local`] reads, writes and drops the pages in the local files;
+//! - [`cache`] knows which pages the local files hold;
 //! - [`shared`] is what the server's processes share, page requests among it;
-//! - [`pg`] calls PostgreSQL and the kernel, with a safe face.
+//! - [`settings`] defines the extension's settings, and forces some of PostgreSQL's;
+//! - [`pg`] calls PostgreSQL, with a safe face;
+//! - [`os`] does the same for the kernel.
 //!
-//! Only `hooks` and `pg` have `unsafe` code.
+//! Only `hooks`, `pg`, `os`, `shared::shmem` and the marked modules of `local` have `unsafe` code.
 
 mod attach;
 mod cache;
 mod hooks;
+#[cfg(test)]
+mod layers;
 mod link;
+mod local;
+mod os;
 mod pg;
 mod reads;
 mod settings;

@@ -15,12 +15,11 @@ use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
 use tls::{TlsError, TlsFiles};
 use types::{BLOCK_SIZE, VolumeId};
 
-use crate::pg::config;
-use crate::pg::disks::Disk;
-use crate::pg::minor_release::Support;
-use crate::pg::report;
+use crate::os::disk::Disk;
+use crate::pg::process::worker::needed_slots;
 use crate::pg::version::{self, MAJOR, OLDEST_MINOR};
-use crate::pg::worker::needed_slots;
+use crate::pg::versions::minor_release::Support;
+use crate::pg::{config, report};
 
 static NODES: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static VOLUME: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);

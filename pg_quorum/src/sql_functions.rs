@@ -9,7 +9,8 @@ use pgrx::{name, pg_extern};
 use quorum::succession::ServerReport;
 use types::{BLOCK_SIZE, Lsn};
 
-use crate::pg::{cache_files, config, presence_file, prewarm as pg_prewarm, wal};
+use crate::local::{cache_files, presence_file, prewarm as pg_prewarm};
+use crate::pg::config;
 use crate::shared::{self, Histogram, LinkState};
 
 /// SQL declares it `pg_lsn`, which has the same datum.
@@ -35,7 +36,7 @@ fn wait_for_lsn(lsn: Option<PgLsn>, timeout: Option<Interval>) -> Option<bool> {
     let micros = timeout.map(|timeout| u64::try_from(timeout.as_micros()).unwrap_or(0));
     let deadline = micros.and_then(|micros| Instant::now().checked_add(Duration::from_micros(micros)));
     let end = config::wal_layout().end_of_records_below(Lsn(lsn?.cast_unsigned()));
-    Some(wal::wait_until_durable(end, deadline))
+    Some(shared::wait_until_durable(end, deadline))
 }
 
 #[pg_extern]

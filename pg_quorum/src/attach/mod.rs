@@ -45,10 +45,13 @@ use pgrx::PgLogLevel;
 use tls::TlsFiles;
 use types::VolumeId;
 
-use crate::pg::control_file::{CONTROL_FILE_BYTES, publish};
-use crate::pg::fork::{ChildEnd, pause, run_in_child};
-use crate::pg::listeners::SuspendedListeners;
-use crate::pg::{config, left_buffers, presence_file, server};
+use crate::local::presence_file;
+use crate::os::child::ChildEnd;
+use crate::pg::process::fork::{pause, run_in_child};
+use crate::pg::process::listeners::SuspendedListeners;
+use crate::pg::storage::left_buffers;
+use crate::pg::xlog::control_file::{CONTROL_FILE_BYTES, publish};
+use crate::pg::{config, server};
 use crate::shared::{self, LinkState, SegmentStatus};
 
 pub use own_report::own_report;

@@ -22,7 +22,7 @@ use super::stages::Stages;
 use super::wal::rebuild;
 use super::{AttachSettings, warm};
 use crate::cache::{Crash, Kept};
-use crate::pg::presence_file;
+use crate::local::presence_file;
 
 /// The state that the server's last run has left in the directory.
 pub struct LastRun<'a> {

@@ -35,9 +35,10 @@ use types::{BLOCK_SIZE, Lsn, RelFork};
 use super::report::Reporter;
 use super::warm;
 use crate::cache::{ChunkKey, Stamp};
-use crate::pg::disks::{Device, Disk};
-use crate::pg::left_buffers::{LeftBuffers, LeftPage, MAX_USAGE};
-use crate::pg::{cache_files, clock, presence_file};
+use crate::local::{cache_files, presence_file};
+use crate::os::clock;
+use crate::os::disk::{Device, Disk};
+use crate::pg::storage::left_buffers::{LeftBuffers, LeftPage, MAX_USAGE};
 use crate::{settings, shared};
 
 /// The parts of the time after which to stop looking at buffers, and to stop copying them. The rest is for writing.

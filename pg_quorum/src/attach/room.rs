@@ -17,7 +17,8 @@ use types::{BLOCK_SIZE, VolumeId};
 
 use super::report::Reporter;
 use super::warm;
-use crate::pg::{cache_files, clock, presence_file};
+use crate::local::presence_file;
+use crate::os::{clock, disk};
 
 /// How much space to free on a disk: room for the attach's own files and for some WAL segments of the server that
 /// starts.
@@ -120,7 +121,7 @@ fn drop_pages(layout: &Layout, disk: &CrowdedDisk) -> Result<()> {
             let path = layout.relation_file(fork, blocks.start / BLOCKS_PER_FILE);
             let bytes = |blocks: u32| u64::from(blocks) * BLOCK_SIZE as u64;
             let from = bytes(blocks.start % BLOCKS_PER_FILE);
-            match cache_files::punch_file(&path, from, bytes(blocks.end - blocks.start)) {
+            match disk::punch_file(&path, from, bytes(blocks.end - blocks.start)) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     return Err(Failure::file("punch a hole in", &path)(error));
                 }

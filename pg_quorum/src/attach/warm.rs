@@ -9,8 +9,8 @@
 //! Before a page is trusted, everything is written out, as a stock server does before its crash recovery
 //! (`recovery_init_sync_method = syncfs`, `SyncDataDirectory`, fd.c 15.18). The kernel then reports a failed write if
 //! it has not reported it to any process yet. After a clean stop, the attach waits for that, because unlogged tables exist
-//! only here. After a crash, the link worker does it (`link::lost_writes`), and pages come from storage meanwhile. If the
-//! write-out before it was killed, no page stays, except those of a clean stop that exist nowhere else (`pg::write_out`).
+//! only here. After a crash, the link worker does it (`link::watching::lost_writes`), and pages come from storage meanwhile. If the
+//! write-out before it was killed, no page stays, except those of a clean stop that exist nowhere else (`local::write_out`).
 //!
 //! After a clean stop, everything is good if the server's last record is durable and is still the last one in the log:
 //! every page was written by a server whose records are all durable, and no hint bit reflects a commit that was cut.
@@ -32,8 +32,9 @@ use wal::ClusterState;
 
 use super::report::Reporter;
 use crate::cache::{ChunkKey, Crash, Kept};
-use crate::pg::write_out::{self, WriteOut};
-use crate::pg::{clock, presence_file};
+use crate::local::presence_file;
+use crate::local::write_out::{self, WriteOut};
+use crate::os::clock;
 
 /// Held while the note of a running server is changed.
 static CHANGES: Mutex<()> = Mutex::new(());
@@ -65,7 +66,7 @@ pub fn note_replica(layout: &Layout, reporter: &Reporter) {
 /// Whether the files and the presence table are a replica's, and their file systems have stayed mounted since its attach.
 ///
 /// Nothing is written out, because a failover must not wait for that. The server has not stopped, and goes on finding lost
-/// writes as every running server does: by stamps, and after its next checkpoint (`link::lost_writes`).
+/// writes as every running server does: by stamps, and after its next checkpoint (`link::watching::lost_writes`).
 pub fn is_replica_whole(layout: &Layout) -> bool {
     let note = read_note().filter(|note| note.epoch.is_none() && presence_file::table().is_usable());
     note.is_some_and(|note| FileSystems::of(layout).is_ok_and(|now| now.are_those_of(&note.file_systems)))

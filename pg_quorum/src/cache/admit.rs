@@ -9,9 +9,9 @@
 
 use super::BLOCKS_PER_CHUNK;
 use super::evict::oldest;
-use super::surroundings::Tick;
 use super::table::ChunkTable;
 use super::tablespaces::TablespaceSet;
+use crate::os::clock::Tick;
 
 /// When the cache is full of chunks in use, one in this many misses has its page kept. A power of two.
 const KEPT_ONE_IN: u32 = 8;

@@ -14,7 +14,8 @@ use types::Lsn;
 use super::BLOCKS_PER_CHUNK;
 use super::pinned::{Awaits, Origin, Written};
 use super::stamps::Stamps;
-use super::surroundings::{Ended, Running, Tick};
+use super::surroundings::{Ended, Running};
+use crate::os::clock::Tick;
 
 /// A free entry is all zeros. The first cache line has what reads and writes need, the second one the rest, and the
 /// third what a crash has left. The stamps come after it.

@@ -8,10 +8,11 @@
 
 use types::{ForkNumber, Lsn};
 
-use super::surroundings::{Surroundings, Tick};
+use super::surroundings::Surroundings;
 use super::table::ChunkTable;
 use super::tablespaces::TablespaceSet;
 use super::{BLOCKS_PER_CHUNK, ChunkKey};
+use crate::os::clock::Tick;
 
 /// How many chunks to compare.
 const SAMPLE: usize = 8;

@@ -1,7 +1,7 @@
 //! The part of the cache that a crash leaves, and the proof of which pages in it are good.
 //!
 //! After a crash, the md files are what the server's processes have written, as long as their file systems have stayed
-//! mounted (`attach::warm`) and have not lost a write (`link::lost_writes`), and no other compute has written to the volume
+//! mounted (`attach::warm`) and have not lost a write (`link::watching::lost_writes`), and no other compute has written to the volume
 //! since. Let R be the redo position of the last checkpoint that this server has completed, and E the end of the
 //! volume's log after the cut of everything that was not durable.
 //!
@@ -44,9 +44,9 @@ use types::{Lsn, RelFork};
 
 use super::entry::{ChunkEntry, add, first_blocks, keep_only, load};
 use super::evict::holes;
-use super::surroundings::Tick;
 use super::table::{ChunkHold, ChunkTable, TableFull};
 use super::{BLOCKS_PER_CHUNK, ChunkKey};
+use crate::os::clock::Tick;
 
 /// The log positions that describe the server's files after a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

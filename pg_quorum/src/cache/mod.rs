@@ -57,7 +57,7 @@ pub use kept::{Crash, Kept};
 pub use pinned::{SEQUENCE_MAGIC, SEQUENCE_SPECIAL_BYTES, Written, clear_combo_ids, has_placeholder_lsn};
 pub use scans::Scans;
 pub use stamps::Stamp;
-pub use surroundings::{Ended, Running, Surroundings, Tick};
+pub use surroundings::{Ended, Running, Surroundings};
 pub use table::{ChunkHold, ChunkTable, Header, Parts, SeenChunk, Usage, has_hold, release_at_exit};
 pub use tablespaces::TablespaceSet;
 pub use writeback::WritebackPace;

@@ -5,7 +5,7 @@
 //!
 //! - a page that is not in the log at all, until it is;
 //! - a page of a free space map, until it is logged in the background, because changes to it never are
-//!   (`pg::free_space`);
+//!   (`local::free_space`);
 //! - a sequence's page, always: values handed out inside the logged range are only on the page;
 //! - command ids other than the first, combo command ids and speculative tokens of heap tuples that a running
 //!   transaction has created or deleted (redo writes the first command id, heapam.c 15.18), until the transactions that

@@ -1,29 +1,10 @@
 //! The server's state and the operations on files that eviction needs.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use types::{Lsn, RelFileNode, RelFork};
 
-/// A point in time of a monotonic clock, in hundredths of a second. It wraps after 497 days. It serves to distinguish
-/// chunks in use, so it is finer than the time in which all of them are touched.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Tick(pub u32);
-
-impl Tick {
-    pub const PER_SECOND: u32 = 100;
-
-    /// Returns the ticks since `earlier`, or a huge number if `earlier` is later.
-    pub fn since(self, earlier: Tick) -> u32 {
-        self.0.wrapping_sub(earlier.0)
-    }
-
-    /// Returns the point that is `duration` before this one.
-    pub fn before(self, duration: Duration) -> Tick {
-        let ticks = duration.as_millis() * u128::from(Tick::PER_SECOND) / 1000;
-        Tick(self.0.wrapping_sub(ticks as u32))
-    }
-}
+use crate::os::clock::Tick;
 
 /// The transactions and backends that run when a page is written, and whose end the page may have to await.
 #[derive(Clone, Copy, Debug)]

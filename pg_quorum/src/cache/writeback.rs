@@ -4,7 +4,7 @@
 //! the cache, and the logs of nodes on the same machine. PostgreSQL avoids that by asking for write-back in small pieces
 //! (`bgwriter_flush_after`, `checkpoint_flush_after`). No session waits for a sync of the cache, so it follows only while that is cheap.
 
-use super::surroundings::Tick;
+use crate::os::clock::Tick;
 
 /// Most pages of one process in [`PERIOD`]: 20 MB/s. A checkpoint that somebody waits for writes many more, and would
 /// otherwise be as slow as the disk.

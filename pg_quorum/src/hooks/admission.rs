@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_guard, pg_sys};
 
-use crate::cache::Tick;
-use crate::pg::{clock, interrupts, listeners, report};
+use crate::os::clock::{self, Tick};
+use crate::pg::process::listeners;
+use crate::pg::report;
+use crate::pg::session::interrupts;
 use crate::settings;
 use crate::shared::{self, SharedState};
 

@@ -16,9 +16,10 @@ use std::sync::OnceLock;
 use pgrx::pg_guard;
 use pgrx::pg_sys::{self, Datum, FunctionCallInfo, TransactionId};
 
-use crate::pg::elf::{ElfError, exported};
-use crate::pg::patch::Patch;
-use crate::pg::wal;
+use crate::os::elf::{ElfError, exported};
+use crate::os::patch::Patch;
+use crate::pg::xlog::wal;
+use crate::shared;
 
 type Function = unsafe extern "C-unwind" fn(FunctionCallInfo) -> Datum;
 
@@ -198,6 +199,6 @@ unsafe extern "C-unwind" fn wait_if(is_about_commit: bool) {
     if is_about_commit {
         let end = wal::inserted_end();
         wal::flush_inserted();
-        wal::wait_until_durable(end, None);
+        shared::wait_until_durable(end, None);
     }
 }

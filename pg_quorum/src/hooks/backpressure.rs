@@ -24,8 +24,10 @@ use std::time::Instant;
 
 use pgrx::{pg_guard, pg_sys};
 
-use crate::link::{bulk_pace, log_limits};
-use crate::pg::{interrupts, locks, report, session_signal, version, wal};
+use crate::link::pacing::{bulk_pace, log_limits};
+use crate::pg::session::{interrupts, locks, session_signal};
+use crate::pg::xlog::wal;
+use crate::pg::{report, version};
 use crate::shared::{self, SharedState};
 
 /// Bytes of WAL that a session may write between two checks of the queue, so that sessions that write little are hardly ever held

@@ -8,10 +8,12 @@ use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
 use types::{DatabaseKey, Lsn};
 
-use crate::link::log_limits;
-use crate::pg::nodes::{list_cells, text};
-use crate::pg::presence_file::{table, try_table};
-use crate::pg::{cache_files, report, wal};
+use crate::link::pacing::log_limits;
+use crate::local::cache_files;
+use crate::local::presence_file::{table, try_table};
+use crate::pg::report;
+use crate::pg::session::nodes::{list_cells, text};
+use crate::pg::xlog::wal;
 use crate::shared;
 
 const LOCK_MODE: pg_sys::LOCKMODE = pg_sys::AccessExclusiveLock as pg_sys::LOCKMODE;

@@ -29,10 +29,12 @@ use types::Lsn;
 
 use super::full_disk::{self, errno, set_errno};
 use super::{backpressure, databases, sparse_copy, wakeup, wal_files, wal_sender, xact};
-use crate::link::log_limits;
-use crate::pg::elf::{ElfError, MainProgram};
-use crate::pg::patch::Patch;
-use crate::pg::{interrupts, report, server, wait_event, wal, wal_buffers};
+use crate::link::pacing::log_limits;
+use crate::os::elf::{ElfError, MainProgram};
+use crate::os::patch::Patch;
+use crate::pg::session::{interrupts, wait_event};
+use crate::pg::xlog::{wal, wal_buffers};
+use crate::pg::{report, server};
 use crate::shared::{self, LogWait, SharedState};
 
 type Pwrite = unsafe extern "C-unwind" fn(c_int, *const c_void, size_t, off_t) -> ssize_t;

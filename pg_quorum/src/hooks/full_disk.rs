@@ -7,7 +7,7 @@
 //! filled the disk gets an error, and removes its files.
 //!
 //! A page's write happens under a hold on its chunk, which must not last while the process waits. Such a write fails at
-//! once if it may, and [`Target::write_held`](crate::pg::md_files::Target::write_held) tries it again. A replica does
+//! once if it may, and [`Target::write_held`](crate::local::md_files::Target::write_held) tries it again. A replica does
 //! without the page.
 
 use std::ffi::{CStr, OsStr, c_int};
@@ -20,10 +20,12 @@ use std::time::{Duration, Instant};
 use libc::ssize_t;
 use pgrx::pg_sys;
 
-use crate::cache;
-use crate::pg::disks::{Disk, ballast};
-use crate::pg::{cache_files, server};
-use crate::shared;
+use crate::local::cache_files;
+use crate::local::disks::ballast;
+use crate::os::disk::Disk;
+use crate::pg::report::must_not_fail;
+use crate::pg::server;
+use crate::{cache, shared};
 
 /// How long a write that must not fail waits for room.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -122,13 +124,6 @@ fn metadata(fd: c_int) -> std::io::Result<std::fs::Metadata> {
 
 fn is_regular(fd: c_int) -> bool {
     metadata(fd).is_ok_and(|file| file.is_file())
-}
-
-/// Whether an error would end this process or the whole server: in a critical section, and where an ERROR becomes FATAL
-/// (`errstart`, elog.c 15.18).
-pub fn must_not_fail() -> bool {
-    // SAFETY: plain variables of this process.
-    unsafe { pg_sys::CritSectionCount > 0 || pg_sys::ExitOnAnyError || pg_sys::proc_exit_inprogress }
 }
 
 /// The room that one write asks for.

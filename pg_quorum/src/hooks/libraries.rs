@@ -10,8 +10,8 @@ use std::sync::OnceLock;
 use pgrx::pg_guard;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use crate::pg::elf::{ElfError, MainProgram};
-use crate::pg::patch::Patch;
+use crate::os::elf::{ElfError, MainProgram};
+use crate::os::patch::Patch;
 use crate::pg::{config, report};
 
 type Dlopen = unsafe extern "C-unwind" fn(*const c_char, c_int) -> *mut c_void;

@@ -13,8 +13,8 @@ use pgrx::pg_sys::{BlockNumber, RmgrData, RmgrIds};
 use types::BLOCK_SIZE;
 
 use crate::cache::clear_combo_ids;
-use crate::pg::patch::Patch;
-use crate::shared::Page;
+use crate::os::patch::Patch;
+use crate::pg::storage::page::Page;
 
 /// The place of the low byte of `GISTPageOpaqueData.flags`, and the flag in it (`gist.h`).
 const GIST_FLAGS_AT: usize = BLOCK_SIZE - 4;

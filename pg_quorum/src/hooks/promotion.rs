@@ -11,8 +11,8 @@ use pgrx::PgSqlErrorCode;
 use pgrx::pg_guard;
 
 use super::full_disk::set_errno;
-use crate::pg::elf::{ElfError, MainProgram};
-use crate::pg::patch::Patch;
+use crate::os::elf::{ElfError, MainProgram};
+use crate::os::patch::Patch;
 use crate::pg::{report, server, version};
 use crate::shared::{self, SharedState};
 

@@ -23,9 +23,11 @@ use wal::{
 };
 
 use super::{databases, masks};
-use crate::pg::patch::Patch;
-use crate::pg::presence_file::table;
-use crate::pg::{cache_files, redo, report, version};
+use crate::local::presence_file::table;
+use crate::local::{cache_files, md_files};
+use crate::os::patch::Patch;
+use crate::pg::xlog::redo;
+use crate::pg::{report, version};
 use crate::reads::replica_files;
 use crate::shared::{self, PageId, SharedState};
 
@@ -187,7 +189,7 @@ fn begin_pages(shared: &SharedState, record: &Record<'_>) -> Result<bool, WalErr
     }
     let undecided = EndDecisionOnError(shared, record.end);
     for (fork, page) in pages.iter().filter(|(_, page)| page.extends) {
-        redo::extend_to(*fork, block(page));
+        redo::extend_to(*fork, block(page), md_files::lengthen);
     }
     drop(undecided);
     shared.replay.pass_over(record.end, ids);

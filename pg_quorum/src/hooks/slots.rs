@@ -10,8 +10,8 @@ use pgdata::{SLOTS_DIRECTORY, is_slot_name};
 use pgrx::pg_guard;
 
 use super::full_disk::{self, set_errno};
-use crate::pg::elf::{ElfError, MainProgram};
-use crate::pg::patch::Patch;
+use crate::os::elf::{ElfError, MainProgram};
+use crate::os::patch::Patch;
 use crate::{link, shared};
 
 type Rename = unsafe extern "C-unwind" fn(*const c_char, *const c_char) -> c_int;

@@ -4,7 +4,7 @@
 //! because their content can be fetched again. A write that finds the disk full makes room by itself
 //! ([`super::full_disk`]).
 //!
-//! The functions take ranges of blocks. [`version`] puts them into the table, with adapters where its signatures differ.
+//! The functions take ranges of blocks. [`super::versions`] puts them into the table, with adapters where its signatures differ.
 //!
 //! A replica has its own rules for reading and writing the files ([`replica_files`]).
 //!
@@ -21,15 +21,18 @@ use types::{ForkNumber as Fork, RelFork};
 
 use super::{backpressure, databases, sorted_builds};
 use crate::cache::{ChunkKey, Stamp, Written, has_placeholder_lsn, release_at_exit, split_by_chunk};
-use crate::pg::interrupts::InRead;
-use crate::pg::md::{self, BLOCKS_PER_SEGMENT};
-use crate::pg::md_files::{Target, guarded, lengthen, shared_fork};
-use crate::pg::presence_file::table;
+use crate::local::md_files::{Target, guarded, lengthen, shared_fork};
+use crate::local::presence_file::table;
+use crate::local::{cache_files, sequences};
+use crate::os::clock;
+use crate::pg::session::interrupts::InRead;
+use crate::pg::session::transactions;
+use crate::pg::storage::md::{self, BLOCKS_PER_SEGMENT};
+use crate::pg::storage::page::Page;
 use crate::pg::version::{self, FileNodeBackend};
-use crate::pg::{cache_files, clock, sequences, transactions};
 use crate::reads::replica_files::{self, Admission};
 use crate::reads::{fetch, read_ahead, replica};
-use crate::shared::{self, Page};
+use crate::shared;
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn read(
@@ -327,7 +330,7 @@ fn is_replica() -> bool {
 }
 
 /// Ensures, once in a process, that no hold and no request outlives it, because a FATAL error runs no destructors.
-fn release_holds_at_exit() {
+pub fn release_holds_at_exit() {
     static REGISTERED: AtomicBool = AtomicBool::new(false);
     if !REGISTERED.load(Ordering::Relaxed) {
         REGISTERED.store(true, Ordering::Relaxed);

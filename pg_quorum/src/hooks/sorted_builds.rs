@@ -10,8 +10,8 @@ use std::ops::Range;
 
 use types::RelFork;
 
-use crate::pg::cache_files;
-use crate::pg::presence_file::table;
+use crate::local::cache_files;
+use crate::local::presence_file::table;
 
 thread_local! {
     /// The blocks that this transaction has written with a placeholder, in the order in which they were created.

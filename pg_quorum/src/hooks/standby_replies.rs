@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 
 use pgrx::pg_sys;
 
-use crate::pg::patch::Patch;
+use crate::os::patch::Patch;
 
 type SendMessage = unsafe extern "C-unwind" fn(*mut pg_sys::WalReceiverConn, *const c_char, c_int);
 

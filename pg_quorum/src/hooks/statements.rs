@@ -7,7 +7,7 @@ use pgrx::pg_guard;
 use pgrx::pg_sys;
 
 use super::{admission, backpressure};
-use crate::link::log_limits;
+use crate::link::pacing::log_limits;
 use crate::shared;
 
 static NEXT_START: OnceLock<pg_sys::ExecutorStart_hook_type> = OnceLock::new();

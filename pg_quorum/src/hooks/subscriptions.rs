@@ -10,8 +10,8 @@ use std::ffi::{CString, c_int};
 use pgrx::pg_sys::{self, Oid};
 use pgrx::{Spi, pg_guard};
 
-use crate::pg::nodes::text;
 use crate::pg::server;
+use crate::pg::session::nodes::text;
 use crate::pg::version::Subscription;
 
 /// `SubscriptionRelationId` (`pg_subscription.h` 15.18).

@@ -9,8 +9,8 @@ use std::sync::OnceLock;
 
 use pgrx::{pg_guard, pg_sys};
 
-use crate::pg::patch::Patch;
-use crate::pg::version;
+use super::versions;
+use crate::os::patch::Patch;
 use crate::{settings, shared};
 
 static ORIGINAL: OnceLock<pg_sys::walrcv_connect_fn> = OnceLock::new();
@@ -24,7 +24,7 @@ pub fn find() -> Option<Patch> {
     };
     let original = table.walrcv_connect?;
     let _ = ORIGINAL.set(Some(original));
-    let replacement: pg_sys::walrcv_connect_fn = Some(version::connect_upstream);
+    let replacement: pg_sys::walrcv_connect_fn = Some(versions::connect_upstream);
     Some(Patch {
         slot: &raw const table.walrcv_connect as usize,
         expected: original as usize,

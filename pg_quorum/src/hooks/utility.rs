@@ -3,7 +3,7 @@
 //! - CREATE DATABASE … STRATEGY FILE_COPY is carried out as WAL_LOG, because files with holes must not be copied.
 //! - DROP DATABASE and ALTER DATABASE … SET TABLESPACE update the presence table, even if they fail. So does a CREATE
 //!   DATABASE that fails ([`super::databases`]). Files are moved with their holes ([`super::sparse_copy`]).
-//! - CHECKPOINT waits for the free space maps that it has written ([`crate::pg::free_space`]).
+//! - CHECKPOINT waits for the free space maps that it has written ([`crate::local::free_space`]).
 //! - Commands on subscriptions first detach those that a clone has inherited ([`super::subscriptions`]).
 //! - ALTER SYSTEM cannot change the settings that the extension holds. `pg_backup_start` is refused, and on a replica
 //!   `pg_promote`.
@@ -20,11 +20,11 @@ use types::VolumeId;
 
 use super::databases::{self, Move};
 use super::{admission, promotion, subscriptions, xact};
-use crate::pg::nodes::{list_cells, text};
-use crate::pg::presence_file::table;
-use crate::pg::{free_space, report, server};
-use crate::settings;
-use crate::shared;
+use crate::local::free_space;
+use crate::local::presence_file::table;
+use crate::pg::session::nodes::{list_cells, text};
+use crate::pg::{report, server};
+use crate::{settings, shared};
 
 static NEXT_UTILITY: OnceLock<pg_sys::ProcessUtility_hook_type> = OnceLock::new();
 static NEXT_ACCESS: OnceLock<pg_sys::object_access_hook_type> = OnceLock::new();

@@ -11,12 +11,13 @@ use std::ffi::c_int;
 use std::time::Instant;
 
 use super::xact;
-use crate::link::backpressure;
-use crate::link::promptness::Promptness;
-use crate::link::urgency::Urgency;
-use crate::pg::elf::{ElfError, MainProgram};
-use crate::pg::patch::Patch;
-use crate::pg::{syncrep, transactions, wait_event};
+use crate::link::pacing::backpressure;
+use crate::link::pacing::promptness::Promptness;
+use crate::link::pacing::urgency::Urgency;
+use crate::os::elf::{ElfError, MainProgram};
+use crate::os::patch::Patch;
+use crate::pg::session::{transactions, wait_event};
+use crate::pg::xlog::syncrep;
 use crate::shared::{self, SharedState};
 
 thread_local! {

@@ -19,8 +19,8 @@ use pgrx::{PgSqlErrorCode, pg_guard, pg_sys};
 use types::Lsn;
 
 use super::files::wait_until_durable;
-use crate::pg::elf::exported;
-use crate::pg::md_files::guarded;
+use crate::local::md_files::guarded;
+use crate::os::elf::exported;
 use crate::pg::report;
 use crate::shared;
 

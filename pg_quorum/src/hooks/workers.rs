@@ -4,7 +4,9 @@ use pgrx::bgworkers::{BackgroundWorker, SignalWakeFlags};
 use pgrx::pg_guard;
 use pgrx::pg_sys;
 
-use crate::pg::{postmaster_death, report, server};
+use super::smgr;
+use crate::pg::process::postmaster_death;
+use crate::pg::{report, server};
 use crate::{shared, workers};
 
 /// The link worker's entry point, called by the postmaster's child.
@@ -25,6 +27,7 @@ pub extern "C-unwind" fn pg_quorum_link_main(_argument: pg_sys::Datum) {
 pub extern "C-unwind" fn pg_quorum_free_space_main(_argument: pg_sys::Datum) {
     postmaster_death::die_with_postmaster();
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
+    smgr::release_holds_at_exit();
     workers::log_free_space();
 }
 

@@ -25,12 +25,12 @@ use pgrx::pg_guard;
 use pgrx::pg_sys::{self, SyncCommitLevel, XactEvent};
 
 use super::{backpressure, databases, sorted_builds};
-use crate::link::bulk_pace;
-use crate::pg::elf::{ElfError, MainProgram};
-use crate::pg::patch::Patch;
-use crate::pg::{interrupts, transactions, version};
-use crate::reads;
-use crate::shared;
+use crate::link::pacing::bulk_pace;
+use crate::os::elf::{ElfError, MainProgram};
+use crate::os::patch::Patch;
+use crate::pg::session::{interrupts, transactions};
+use crate::pg::version;
+use crate::{reads, shared};
 
 const SIGNALS: [c_int; 2] = [libc::SIGINT, libc::SIGTERM];
 

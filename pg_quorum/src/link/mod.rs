@@ -1,239 +1,25 @@
 //! The link: this server's only way to the storage nodes.
+//!
+//! * [`shipping`]: WAL goes to the nodes, and the VDL comes back
+//! * [`pacing`]: how long batches and sessions wait
+//! * [`reading`]: pages come from the nodes
+//! * [`watching`]: periodic checks, with their warnings and status
+//! * [`succession`]: leases, claims and changes of role
+//! * [`replica`]: a replica's main thread, in place of shipping
+//! * [`slots`], [`without_worker`]: requests that other processes send themselves
 
-mod archive_watch;
-mod backends_rounds;
-pub mod backpressure;
-pub mod bulk_pace;
-mod commit_delay;
-mod epoch_check;
-mod lateness;
-mod local_wal;
-pub mod log_limits;
-mod lost_writes;
-mod pages;
-pub mod promptness;
-mod quorum_watch;
-mod read_point;
-mod renewal;
+pub mod pacing;
+mod reading;
 mod replica;
-mod segment_watch;
+mod run;
+mod settings;
+mod shipping;
 mod slots;
-mod status;
 mod succession;
-pub mod urgency;
+mod watching;
 mod without_worker;
-mod worker;
-mod zone_watch;
 
-use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use client::{AppendLimits, Attachment, Timeouts, Transport};
-use pgrx::{PgLogLevel, PgSqlErrorCode};
-use tls::{Tls, TlsError};
-use token::TokenFile;
-use tokio::sync::watch;
-use wal::WalError;
-
+pub use run::run;
+pub use settings::LinkSettings;
 pub use slots::{drop_slot, save_slot};
 pub use without_worker::{ask_unchanged_without_worker, fetch_without_worker, ship_without_worker};
-
-use local_wal::LocalWalError;
-use read_point::ReadPoints;
-
-use crate::pg::{postmaster_death, report, server, syncrep, worker as process};
-use crate::shared::{self, LinkState, SharedState};
-
-/// Timeouts and limits of the link.
-#[derive(Clone, Debug)]
-pub struct LinkSettings {
-    pub limits: AppendLimits,
-    pub transport: Transport,
-    /// How long a shutdown waits for a lost quorum.
-    pub shutdown_patience: Duration,
-}
-
-impl LinkSettings {
-    /// Returns what the server's settings say.
-    ///
-    /// # Errors
-    /// The files for TLS cannot be used.
-    pub fn current() -> Result<LinkSettings, TlsError> {
-        let tls = crate::settings::tls_files()?.map(Tls::load).transpose()?;
-        Ok(LinkSettings {
-            limits: AppendLimits::DEFAULT,
-            transport: Transport {
-                timeouts: Timeouts::default(),
-                tls,
-                token: crate::settings::token_file().map(TokenFile::new),
-            },
-            shutdown_patience: crate::settings::shutdown_timeout(),
-        })
-    }
-}
-
-/// Runs the link worker. Returns when its work is done; a panic makes the caller abort.
-///
-/// # Panics
-/// If the worker cannot continue. The server then restarts all its processes and attaches again.
-pub fn run() {
-    postmaster_death::die_with_postmaster();
-    let state = shared::state();
-    let wakeup = shared::wal_wakeup().expect("the postmaster has made the wake-ups");
-    process::start_signals(wakeup);
-    let attachment = pgdata::load_attachment(&server::data_directory())
-        .expect("attach.json can be read")
-        .expect("attach has written attach.json");
-    syncrep::release_waiters(attachment.vdl);
-    let read_points = Arc::new(ReadPoints::default());
-    let settings =
-        LinkSettings::current().unwrap_or_else(|error| panic!("the files for TLS cannot be used: {error}"));
-    let (epochs, current) = watch::channel(Arc::new(attachment));
-    start_page_thread(state, current, settings.transport.clone(), read_points.clone());
-    start_removal_thread();
-    if state.is_replica() {
-        run_replica(state, epochs, settings);
-        state.set_link(LinkState::Gone);
-        return;
-    }
-    let end = run_wal_path(state, epochs, &settings, read_points);
-    match end {
-        worker::End::Stopped {
-            is_everything_durable,
-        } => {
-            if is_everything_durable {
-                pgrx::log!("pg_quorum: everything is durable up to {}", state.vdl());
-            } else {
-                pgrx::warning!(
-                    "pg_quorum: fewer than four storage nodes have accepted the last WAL; everything after {} exists only in this directory and is given up",
-                    state.vdl()
-                );
-            }
-            state.set_link(LinkState::Gone);
-        }
-        worker::End::Fenced(fenced) => {
-            succession::role::step_down(state, &format!("another compute has taken the volume: {fenced}"))
-        }
-    }
-}
-
-fn run_replica(state: &'static SharedState, epochs: watch::Sender<Arc<Attachment>>, settings: LinkSettings) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime can be made");
-    let outcome = runtime.block_on(async {
-        tokio::spawn(archive_watch::run(
-            state,
-            epochs.subscribe(),
-            settings.transport.clone(),
-        ));
-        let link = replica::ReplicaLink::start(state, epochs, settings)?;
-        state.set_link(LinkState::Running);
-        link.run().await
-    });
-    if let Err(error) = outcome {
-        panic!("the link worker cannot continue: {error:#}");
-    }
-}
-
-fn run_wal_path(
-    state: &'static SharedState,
-    epochs: watch::Sender<Arc<Attachment>>,
-    settings: &LinkSettings,
-    read_points: Arc<ReadPoints>,
-) -> worker::End {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime can be made");
-    let outcome = runtime.block_on(async {
-        tokio::spawn(archive_watch::run(
-            state,
-            epochs.subscribe(),
-            settings.transport.clone(),
-        ));
-        let worker = worker::Worker::start(state, epochs, settings.clone(), read_points)?;
-        state.set_link(LinkState::Running);
-        worker.run().await
-    });
-    match outcome {
-        Ok(end) => end,
-        Err(error) => match error.downcast_ref() {
-            Some(LocalWalError::Refused(refusal)) => refuse_to_ship(
-                refusal,
-                "Storage nodes cannot index this record.",
-                "The record may come from an extension that writes WAL records of its own.",
-            ),
-            Some(LocalWalError::Wal(refusal)) => refuse_to_ship(
-                refusal,
-                "This is not valid WAL.",
-                "Check this machine's memory and disk. With wal_consistency_checking, a VACUUM of a hash index can also cause this.",
-            ),
-            _ => panic!("the link worker cannot continue: {error:#}"),
-        },
-    }
-}
-
-/// Ends the server's processes, because the server has written a record that is invalid, or at which the index of all six nodes
-/// would stop forever. The record's changes are in this server's pages, and the rest of the log comes after it. So the server
-/// starts again at the end of the volume, which is before the record. Nothing after that was acknowledged.
-fn refuse_to_ship(refusal: &WalError, detail: &str, hint: &str) -> ! {
-    report::raise(
-        PgLogLevel::PANIC,
-        PgSqlErrorCode::ERRCODE_INTERNAL_ERROR,
-        format!("pg_quorum cannot store what this server has written: {refusal}"),
-        |report| {
-            report
-                .set_detail(format!(
-                    "{detail} The record and everything after it are given up; none of it was acknowledged."
-                ))
-                .set_hint(hint)
-        },
-    )
-}
-
-fn start_page_thread(
-    state: &'static SharedState,
-    attachment: watch::Receiver<Arc<Attachment>>,
-    transport: Transport,
-    read_points: Arc<ReadPoints>,
-) {
-    let body = move || {
-        let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            pages::serve(state, attachment, &transport, &read_points)
-        }));
-        // Without this thread, every read of an absent page would wait forever.
-        eprintln!("pg_quorum: the thread that reads pages has ended: {outcome:?}");
-        server::crash();
-    };
-    process::spawn_quiet_thread("pages", body).expect("a thread can be made");
-}
-
-/// Removes the files that attach has set aside. What is left when this process ends is removed by the next one.
-///
-/// A disk that discards the blocks of one file after another serves few reads in between, so the thread rests unless space is short.
-fn start_removal_thread() {
-    const REST_FACTOR: u32 = 3;
-    const WORK_BETWEEN_RESTS: Duration = Duration::from_millis(2);
-    const LONGEST_REST: Duration = Duration::from_secs(1);
-    const AMPLE_BYTES: u64 = 4 << 30;
-    let pgdata = server::data_directory();
-    let body = move || {
-        let mut working_since = Instant::now();
-        let rest = || {
-            let worked = working_since.elapsed();
-            if worked >= WORK_BETWEEN_RESTS {
-                if pgdata::available_bytes(&pgdata).is_ok_and(|bytes| bytes >= AMPLE_BYTES) {
-                    std::thread::sleep(LONGEST_REST.min(worked * REST_FACTOR));
-                }
-                working_since = Instant::now();
-            }
-        };
-        if let Err(failure) = pgdata::remove_set_aside(&pgdata, rest) {
-            eprintln!("pg_quorum: {failure}");
-        }
-    };
-    process::spawn_quiet_thread("old files", body).expect("a thread can be made");
-}

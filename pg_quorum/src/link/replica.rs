@@ -10,11 +10,12 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 
 use super::LinkSettings;
-use super::lost_writes::LostWrites;
 use super::succession::candidacy::Candidacy;
 use super::succession::role;
-use crate::pg::eventfd::{self, EventFd};
-use crate::pg::{server, worker};
+use super::watching::lost_writes::LostWrites;
+use crate::os::eventfd::{self, EventFd};
+use crate::pg::process::worker;
+use crate::pg::server;
 use crate::shared::{self, SegmentStatus, SharedState};
 
 /// How often to ask the nodes to keep the position. They keep it for ten seconds.

@@ -13,8 +13,11 @@ use quorum::slots::{ReplicationSlot, Slots};
 use types::Lsn;
 
 use super::{LinkSettings, ship_without_worker};
-use crate::pg::wait_event::WaitEvent;
-use crate::pg::{postmaster_death, server, syncrep, wal, worker as process};
+use crate::os::thread::spawn_quiet_thread;
+use crate::pg::process::postmaster_death;
+use crate::pg::server;
+use crate::pg::session::wait_event::WaitEvent;
+use crate::pg::xlog::{syncrep, wal};
 use crate::shared::{INTERRUPT_POLL, state};
 
 /// How long to try with one epoch and one set of addresses. The link worker may renew both.
@@ -93,7 +96,7 @@ fn replace(name: String, slot: Option<ReplicationSlot>) -> anyhow::Result<()> {
     };
     postmaster_death::die_with_postmaster();
     let _waiting = WaitEvent::SyncRep.begin();
-    let outcome = process::spawn_quiet_thread("slots", body)?.join();
+    let outcome = spawn_quiet_thread("slots", body)?.join();
     if state().slot_saves.is_given_up() && state().link_gone() {
         // The shutdown checkpoint must not wait for the same nodes again.
         state().set_give_up_commits();

@@ -12,11 +12,14 @@ use client::{Appender, Attachment, PageContent, PageReader};
 use tokio::runtime::Runtime;
 use types::{Lsn, RelFork};
 
-use super::local_wal::{LocalWal, LocalWalReader};
-use super::{LinkSettings, pages};
+use super::LinkSettings;
+use super::reading::pages;
+use super::shipping::local_wal::{LocalWal, LocalWalReader};
 use crate::attach::Layout;
-use crate::pg::{server, syncrep};
-use crate::shared::{FetchError, Page, SharedState, state};
+use crate::pg::server;
+use crate::pg::storage::page::Page;
+use crate::pg::xlog::syncrep;
+use crate::shared::{FetchError, SharedState, state};
 
 /// About how many bytes of records to put into one batch.
 const BATCH_BYTES: usize = 512 << 10;

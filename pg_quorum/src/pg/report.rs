@@ -2,7 +2,7 @@
 
 use pgrx::PgLogLevel;
 use pgrx::PgSqlErrorCode;
-use pgrx::pg_sys::panic::ErrorReport;
+use pgrx::pg_sys::{self, panic::ErrorReport};
 
 /// Keeps backtraces out of the detail of errors that pass through Rust frames, whatever the environment says: a
 /// canceled statement is not a defect. Called in `_PG_init`.
@@ -55,4 +55,11 @@ pub fn raise(
 ) -> ! {
     log(level, code, message, complete);
     unreachable!("PostgreSQL does not return from an error report of this level")
+}
+
+/// Whether an error would end this process or the whole server: in a critical section, and where an ERROR becomes FATAL
+/// (`errstart`, elog.c 15.18).
+pub fn must_not_fail() -> bool {
+    // SAFETY: plain variables of this process.
+    unsafe { pg_sys::CritSectionCount > 0 || pg_sys::ExitOnAnyError || pg_sys::proc_exit_inprogress }
 }

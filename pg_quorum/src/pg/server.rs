@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use pgrx::pg_sys;
 use types::Lsn;
 
-use super::{transactions, version};
+use super::session::transactions;
+use super::version;
 
 /// End of the WAL that has been written to segment files (`GetXLogWriteRecPtr`); zero before the startup
 /// process has found the end of the log.

@@ -8,14 +8,17 @@ use types::{ForkNumber as Fork, RelFork};
 
 use super::kept_pages;
 use super::read_ahead::{self, Blocks, InFlight, Wanted};
-use crate::cache::{ChunkHold, SeenChunk, Stamp, Surroundings, Tick};
+use crate::cache::{ChunkHold, SeenChunk, Stamp, Surroundings};
 use crate::link;
-use crate::pg::cache_files::Server;
-use crate::pg::md_files::{Target, page_buffer};
-use crate::pg::presence_file::table;
-use crate::pg::wait_event::WaitEvent;
-use crate::pg::{cache_files, clock, interrupts, report};
-use crate::shared::{self, FetchError, Page, Ticket};
+use crate::local::cache_files::{self, Server};
+use crate::local::md_files::{Target, page_buffer};
+use crate::local::presence_file::table;
+use crate::os::clock::{self, Tick};
+use crate::pg::report;
+use crate::pg::session::interrupts;
+use crate::pg::session::wait_event::WaitEvent;
+use crate::pg::storage::page::Page;
+use crate::shared::{self, FetchError, Ticket};
 
 /// Reads the blocks from `first` on into `pages`. Raises an ERROR if one of them cannot be had.
 pub fn read(target: Target, first: u32, pages: &mut [&mut Page]) {

@@ -8,9 +8,9 @@ use types::RelFork;
 use super::read_ahead;
 use crate::cache::{BLOCKS_PER_CHUNK, ChunkHold};
 use crate::link;
-use crate::pg::interrupts;
-use crate::pg::presence_file::table;
-use crate::pg::wait_event::WaitEvent;
+use crate::local::presence_file::table;
+use crate::pg::session::interrupts;
+use crate::pg::session::wait_event::WaitEvent;
 use crate::shared::{self, FetchError, Ticket};
 
 const _: () = assert!(BLOCKS_PER_CHUNK == u128::BITS, "one request covers one chunk");

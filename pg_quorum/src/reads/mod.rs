@@ -1,6 +1,6 @@
 //! How a page comes to a process that reads it: from the local page cache, or from storage, which is asked ahead of scans.
 //!
-//! No `unsafe`: the caller's page is a `&mut Page`, and md files are reached through [`crate::pg::md_files`].
+//! No `unsafe`: the caller's page is a `&mut Page`, and md files are reached through [`crate::local::md_files`].
 
 pub mod fetch;
 mod kept_pages;

@@ -12,8 +12,8 @@ use std::ops::Range;
 use types::{Lsn, RelFork};
 
 use crate::cache::{ChunkHold, ChunkKey, Scans, SeenChunk};
-use crate::pg::presence_file::table;
-use crate::pg::wal;
+use crate::local::presence_file::table;
+use crate::pg::xlog::wal;
 use crate::shared::{self, MAX_BLOCKS_PER_REQUEST, Ticket};
 
 /// The absent blocks of one chunk that a request is for. There is at least one.

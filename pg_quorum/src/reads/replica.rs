@@ -12,10 +12,12 @@ use pgrx::PgSqlErrorCode;
 use types::{BLOCK_SIZE, ForkNumber, Lsn, RelFork};
 
 use super::replica_files::{self, Admission};
-use crate::pg::md_files::{Target, page_buffer};
-use crate::pg::wait_event::WaitEvent;
-use crate::pg::{interrupts, report, server};
-use crate::shared::{self, FetchError, MAX_BLOCKS_PER_REQUEST, Page, PageId, SharedState, Ticket};
+use crate::local::md_files::{Target, page_buffer};
+use crate::pg::session::interrupts;
+use crate::pg::session::wait_event::WaitEvent;
+use crate::pg::storage::page::Page;
+use crate::pg::{report, server};
+use crate::shared::{self, FetchError, MAX_BLOCKS_PER_REQUEST, PageId, SharedState, Ticket};
 
 /// How long the startup process waits before it tries again.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -22,11 +22,13 @@
 use types::{ForkNumber, Lsn, RelFork};
 
 use crate::cache::{ChunkKey, Stamp};
-use crate::hooks::full_disk;
-use crate::pg::md_files::{Target, is_initialized};
-use crate::pg::presence_file::table;
-use crate::pg::{cache_files, clock};
-use crate::shared::{self, Page, PageId};
+use crate::local::cache_files;
+use crate::local::md_files::Target;
+use crate::local::presence_file::table;
+use crate::os::clock;
+use crate::pg::report;
+use crate::pg::storage::page::{Page, is_initialized};
+use crate::shared::{self, PageId};
 
 /// Whether a page must pass the admission of a full cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,7 +77,7 @@ pub fn install(target: Target, block: u32, page: &Page, as_of: Lsn, admission: A
     let (shared, fork) = (shared::state(), target.fork);
     let is_latest = || shared.replay.is_unchanged_since(PageId::new(fork, block), as_of);
     // This first look only saves a useless write.
-    if !is_cached(fork) || !is_initialized(page) || full_disk::must_not_fail() || !is_latest() {
+    if !is_cached(fork) || !is_initialized(page) || report::must_not_fail() || !is_latest() {
         return;
     }
     let Ok(held) = table().hold(ChunkKey::of(fork, block)) else {

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use types::Lsn;
 
-use crate::pg::futex;
+use crate::os::futex;
 
 /// The sessions count as prompt after this many commits in a row from prompt ones.
 const PROMPT_IN_A_ROW: u32 = 16;
@@ -56,7 +56,7 @@ impl CommitArrivals {
         }
     }
 
-    /// Notes that a session that is not prompt (`link::promptness`) is about to commit.
+    /// Notes that a session that is not prompt (`link::pacing::promptness`) is about to commit.
     pub fn note_not_prompt(&self) {
         self.not_prompt_at.store(self.commits(), Ordering::Relaxed);
     }

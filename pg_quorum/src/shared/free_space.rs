@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use types::Lsn;
 
-use crate::pg::worker::WorkerLatch;
+use crate::pg::process::worker::WorkerLatch;
 
 /// The worker's state in shared memory. All zeros is its initial state.
 #[derive(Debug)]

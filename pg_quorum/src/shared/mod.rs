@@ -6,10 +6,13 @@
 
 mod commit_arrivals;
 mod counters;
+mod durable;
 mod free_space;
 mod page_slots;
 mod replay;
 mod segments;
+#[allow(unsafe_code)] // turns PostgreSQL's shared memory into a `SharedState`
+pub mod shmem;
 mod slot_saves;
 mod succession;
 mod text;
@@ -20,15 +23,17 @@ use std::time::{Duration, Instant};
 
 use types::Lsn;
 
-use crate::cache::Tick;
-use crate::pg::wait_event::WaitEvent;
-use crate::pg::worker::WorkerLatch;
-use crate::pg::{futex, postmaster_death, shmem};
+use crate::os::clock::Tick;
+use crate::os::futex;
+use crate::pg::process::postmaster_death;
+use crate::pg::process::worker::WorkerLatch;
+use crate::pg::session::wait_event::WaitEvent;
 
 pub use commit_arrivals::CommitArrivals;
 pub use counters::{Counters, Histogram, add};
+pub use durable::wait_until_durable;
 pub use free_space::FreeSpaceWorker;
-pub use page_slots::{Asked, FetchError, MAX_BLOCKS_PER_REQUEST, Page, PageSlots, SlotRequest, Ticket};
+pub use page_slots::{Asked, FetchError, MAX_BLOCKS_PER_REQUEST, PageSlots, SlotRequest, Ticket};
 pub use replay::{PageId, Replay};
 pub use segments::{SegmentStatus, SharedSegments};
 pub use slot_saves::SlotSaves;

@@ -24,7 +24,9 @@ use types::{BLOCK_SIZE, ForkNumber, Lsn, RelFileNode, RelFork};
 
 use super::text::SharedText;
 use super::{INTERRUPT_POLL, SharedState, state};
-use crate::pg::{futex, postmaster_death};
+use crate::os::futex;
+use crate::pg::process::postmaster_death;
+use crate::pg::storage::page::Page;
 
 /// How many blocks one request may have: 128 KiB.
 pub const MAX_BLOCKS_PER_REQUEST: usize = 16;
@@ -36,9 +38,6 @@ const SLOTS: usize = 64;
 const KEPT_FOR_WAITERS: usize = 16;
 /// A process may have one request ahead for this many slots that are free for such requests.
 const AHEAD_SHARE: usize = 4;
-
-/// A page of a relation.
-pub type Page = [u8; BLOCK_SIZE];
 
 const WORDS_PER_PAGE: usize = BLOCK_SIZE / 8;
 

@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use crate::pg::eventfd::EventFd;
+use crate::os::eventfd::EventFd;
 
 static WAL: OnceLock<EventFd> = OnceLock::new();
 static PAGES: OnceLock<EventFd> = OnceLock::new();

@@ -6,7 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::pg::{cache_files, disks, server, worker};
+use crate::local::{cache_files, disks};
+use crate::pg::process::worker;
+use crate::pg::server;
 
 /// How often to check the disks' free space at least. Writing a gigabyte of temporary files takes longer.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

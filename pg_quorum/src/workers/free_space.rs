@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 
 use super::last_records;
 use super::light_checkpoints::LightCheckpoints;
-use crate::pg::{free_space, server, wal, worker};
+use crate::local::free_space;
+use crate::pg::process::worker;
+use crate::pg::server;
+use crate::pg::xlog::wal;
 use crate::settings;
 use crate::shared::{self, SharedState};
 
@@ -24,7 +27,7 @@ const TURN_PAUSE: Duration = Duration::from_millis(200);
 /// Runs the worker until the server stops and has no session left.
 pub fn run() {
     let state = shared::state();
-    worker::promise_last_records(state);
+    free_space::promise_last_records(state);
     let mut light_checkpoints = LightCheckpoints::new();
     let mut last_round = Instant::now();
     while worker::pause(LOOK_EVERY) {

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use types::{RelFileNode, RelFork};
 
-use crate::pg::{free_space, sequences, server, wal, worker};
+use crate::local::{free_space, sequences};
+use crate::pg::process::worker;
+use crate::pg::server;
+use crate::pg::xlog::wal;
 use crate::shared::SharedState;
 
 /// How many pages to look at before their records are flushed.

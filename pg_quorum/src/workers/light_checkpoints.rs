@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use types::Lsn;
 
-use crate::pg::{light_checkpoint, wal};
+use crate::pg::xlog::{light_checkpoint, wal};
 
 /// How much WAL to write at most between two light checkpoints.
 const MOST_BYTES: u64 = 16 << 20;

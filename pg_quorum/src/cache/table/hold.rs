@@ -8,8 +8,9 @@ use super::ChunkTable;
 use crate::cache::entry::{ChunkEntry, Generation};
 use crate::cache::pinned::Written;
 use crate::cache::stamps::Stamp;
-use crate::cache::surroundings::{Ended, Running, Tick};
+use crate::cache::surroundings::{Ended, Running};
 use crate::cache::{BLOCKS_PER_CHUNK, ChunkKey};
+use crate::os::clock::Tick;
 
 /// A chunk as it was seen under a shared hold that has ended. An install is checked against it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,7 +12,8 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use super::{ChunkHold, ChunkTable, chunk_key};
-use crate::cache::{ChunkEntry, ChunkKey, Stamp, Tick};
+use crate::cache::{ChunkEntry, ChunkKey, Stamp};
+use crate::os::clock::Tick;
 
 /// A read's hold, while the read is being started or completed. Dropping it ends the hold.
 pub struct IoHold(&'static ChunkEntry);

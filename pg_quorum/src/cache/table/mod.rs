@@ -17,9 +17,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use types::{DatabaseKey, ForkNumber, RelFileNode, RelFork};
 
 use super::entry::ChunkEntry;
-use super::surroundings::Tick;
 use super::tablespaces::{TablespaceSet, Tablespaces};
 use super::{BLOCKS_PER_CHUNK, ChunkKey};
+use crate::os::clock::Tick;
 
 pub use hold::{ChunkHold, SeenChunk, has_hold, release_at_exit};
 use index::LOCKED;

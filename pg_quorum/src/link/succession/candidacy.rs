@@ -13,11 +13,12 @@ use types::ComputeId;
 use super::lag::Backlog;
 use super::role;
 use super::upstream::Upstream;
-use crate::attach::own_report;
-use crate::pg::standby::{self, Receiver};
-use crate::pg::{server, worker};
+use crate::attach::{self, own_report};
+use crate::pg::process::worker;
+use crate::pg::server;
+use crate::pg::xlog::standby::{self, Receiver};
+use crate::settings;
 use crate::shared::SharedState;
-use crate::{attach, settings};
 
 /// How long to sleep at most, and how often to measure the replica's progress.
 const TICK: Duration = Duration::from_millis(100);

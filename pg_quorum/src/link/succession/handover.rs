@@ -14,7 +14,8 @@ use types::Lsn;
 
 use super::lease::LeaseKeeper;
 use super::role;
-use crate::pg::{server, wal};
+use crate::pg::server;
+use crate::pg::xlog::wal;
 use crate::shared::{self, SharedState};
 
 /// How often to check the progress.

@@ -10,7 +10,8 @@ use quorum::succession::{Announcement, Outlooks, ServerReport, ServerState};
 use tokio::sync::watch;
 
 use crate::attach::own_report;
-use crate::pg::{server, worker};
+use crate::os::thread::spawn_quiet_thread;
+use crate::pg::server;
 use crate::settings;
 use crate::shared::SharedState;
 
@@ -67,7 +68,7 @@ impl LeaseKeeper {
             terms: terms.subscribe(),
             successor: found,
         };
-        worker::spawn_quiet_thread("lease", move || {
+        spawn_quiet_thread("lease", move || {
             let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| thread.run()));
             if !matches!(outcome, Ok(Ok(()))) {
                 eprintln!("pg_quorum: the thread that renews the lease has ended: {outcome:?}");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorum::succession::ServerReport;
 
-use crate::pg::standby::{self, Receiver};
+use crate::pg::xlog::standby::{self, Receiver};
 use crate::shared::SharedState;
 
 /// How long the walreceiver may take to connect.

@@ -1,0 +1,21 @@
+//! The hooks that differ between major versions: the storage manager's row, and adapters from each version's signatures to
+//! the common hooks.
+
+#[cfg(feature = "pg18")]
+mod async_reads;
+#[cfg(any(feature = "pg17", feature = "pg18"))]
+mod since17;
+mod smgr_table;
+#[cfg(feature = "pg15")]
+mod v15;
+#[cfg(feature = "pg17")]
+mod v17;
+#[cfg(feature = "pg18")]
+mod v18;
+
+#[cfg(feature = "pg15")]
+pub use v15::{connect_upstream, find};
+#[cfg(feature = "pg17")]
+pub use v17::{connect_upstream, find};
+#[cfg(feature = "pg18")]
+pub use v18::{connect_upstream, find};

@@ -1,0 +1,76 @@
+//! The hooks with the signatures of PostgreSQL 15, whose storage manager takes one block at a time.
+
+use std::ffi::c_char;
+
+use pgrx::pg_sys::{self, ForkNumber, SMgrRelation};
+
+use super::smgr_table::{self, Field};
+use crate::hooks::{smgr, upstream};
+use crate::os::elf::{ElfError, MainProgram};
+use crate::os::patch::Patch;
+use crate::pg::storage::page::Page;
+
+/// `f_smgr` (smgr.c 15.18).
+const ROW: [Field; 15] = [
+    Field::Stock(c"mdinit"),
+    Field::Null,
+    Field::Stock(c"mdopen"),
+    Field::Stock(c"mdclose"),
+    Field::Hooked(c"mdcreate", smgr::create as _),
+    Field::Stock(c"mdexists"),
+    Field::Hooked(c"mdunlink", smgr::unlink as _),
+    Field::Hooked(c"mdextend", smgr::extend as _),
+    Field::Hooked(c"mdprefetch", prefetch as _),
+    Field::Hooked(c"mdread", read as _),
+    Field::Hooked(c"mdwrite", write as _),
+    Field::Hooked(c"mdwriteback", smgr::writeback as _),
+    Field::Stock(c"mdnblocks"),
+    Field::Hooked(c"mdtruncate", smgr::truncate as _),
+    Field::Hooked(c"mdimmedsync", smgr::skip_sync as _),
+];
+
+/// Finds the pointers to replace that depend on the version. Called in `_PG_init`.
+///
+/// # Errors
+/// The server's program is not as expected.
+pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
+    smgr_table::find(program, &ROW)
+}
+
+/// Replaces `walrcv_connect`. Has no pgrx guard: an ERROR passes through this frame unchanged.
+pub unsafe extern "C-unwind" fn connect_upstream(
+    conninfo: *const c_char,
+    is_logical: bool,
+    application: *const c_char,
+    error: *mut *mut c_char,
+) -> *mut pg_sys::WalReceiverConn {
+    let original = upstream::original().expect("the table was found");
+    // SAFETY: the caller's arguments.
+    unsafe { original(upstream::before_connect(conninfo), is_logical, application, error) }
+}
+
+unsafe extern "C-unwind" fn prefetch(reln: SMgrRelation, number: ForkNumber::Type, block: u32) -> bool {
+    // SAFETY: the arguments that smgr.c passed, as a range of one block.
+    unsafe { smgr::prefetch(reln, number, block, 1) }
+}
+
+unsafe extern "C-unwind" fn read(
+    reln: SMgrRelation,
+    number: ForkNumber::Type,
+    block: u32,
+    mut page: *mut Page,
+) {
+    // SAFETY: as above.
+    unsafe { smgr::read(reln, number, block, &raw mut page, 1) }
+}
+
+unsafe extern "C-unwind" fn write(
+    reln: SMgrRelation,
+    number: ForkNumber::Type,
+    block: u32,
+    page: *const Page,
+    skip_fsync: bool,
+) {
+    // SAFETY: as above.
+    unsafe { smgr::write(reln, number, block, &raw const page, 1, skip_fsync) }
+}

@@ -1,0 +1,43 @@
+//! The hooks in PostgreSQL 18's storage manager.
+
+use super::async_reads;
+pub use super::since17::connect_upstream;
+use super::since17::{find_with_row, zero_extend};
+use super::smgr_table::Field;
+use crate::hooks::smgr;
+use crate::os::elf::{ElfError, MainProgram};
+use crate::os::patch::Patch;
+
+/// `f_smgr` (smgr.c 18.6).
+const ROW: [Field; 20] = [
+    Field::Stock(c"mdinit"),
+    Field::Null,
+    Field::Stock(c"mdopen"),
+    Field::Stock(c"mdclose"),
+    Field::Hooked(c"mdcreate", smgr::create as _),
+    Field::Stock(c"mdexists"),
+    Field::Hooked(c"mdunlink", smgr::unlink as _),
+    Field::Hooked(c"mdextend", smgr::extend as _),
+    Field::Hooked(c"mdzeroextend", zero_extend as _),
+    Field::Hooked(c"mdprefetch", smgr::prefetch as _),
+    Field::Hooked(c"mdmaxcombine", async_reads::max_combine as _),
+    Field::Hooked(c"mdreadv", smgr::read as _),
+    Field::Hooked(c"mdstartreadv", async_reads::start as _),
+    Field::Hooked(c"mdwritev", smgr::write as _),
+    Field::Hooked(c"mdwriteback", smgr::writeback as _),
+    Field::Stock(c"mdnblocks"),
+    Field::Hooked(c"mdtruncate", smgr::truncate as _),
+    Field::Hooked(c"mdimmedsync", smgr::skip_sync as _),
+    Field::Hooked(c"mdregistersync", smgr::skip_sync as _),
+    Field::Stock(c"mdfd"),
+];
+
+/// Finds the pointers to replace that depend on the version. Called in `_PG_init`.
+///
+/// # Errors
+/// The server's program is not as expected.
+pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
+    let mut patches = find_with_row(program, &ROW)?;
+    patches.push(async_reads::find()?);
+    Ok(patches)
+}

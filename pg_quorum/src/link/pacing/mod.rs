@@ -1,0 +1,9 @@
+//! Group commit and throttling: how long a batch waits for more commits, and when sessions that write WAL must wait.
+
+pub mod backpressure;
+pub mod bulk_pace;
+pub(super) mod commit_delay;
+mod lateness;
+pub mod log_limits;
+pub mod promptness;
+pub mod urgency;

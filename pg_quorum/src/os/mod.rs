@@ -1,0 +1,14 @@
+//! Calls into the kernel and the C library. Each file is a thin wrapper with a safe face.
+//!
+//! This is the bottom layer: it imports neither pgrx nor another part of this crate.
+#![allow(unsafe_code)] // calls into the C library
+
+pub mod child;
+pub mod clock;
+pub mod disk;
+pub mod elf;
+pub mod eventfd;
+pub mod futex;
+pub mod patch;
+pub mod run_queue;
+pub mod thread;

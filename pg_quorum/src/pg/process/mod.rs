@@ -1,0 +1,6 @@
+//! The postmaster, its helpers and its background workers.
+
+pub mod fork;
+pub mod listeners;
+pub mod postmaster_death;
+pub mod worker;

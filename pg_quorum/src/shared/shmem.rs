@@ -1,0 +1,41 @@
+//! The extension's block of PostgreSQL's shared memory.
+
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicPtr, Ordering};
+
+use pgrx::pg_sys;
+
+use super::SharedState;
+
+const NAME: &std::ffi::CStr = c"pg_quorum";
+
+static STATE: AtomicPtr<SharedState> = AtomicPtr::new(null_mut());
+
+/// Requests the space for the block. Called in `shmem_request_hook`.
+pub fn request() {
+    // SAFETY: called in the postmaster from shmem_request_hook, the place for it.
+    unsafe { pg_sys::RequestAddinShmemSpace(size_of::<SharedState>()) }
+}
+
+/// Creates the block, all zeros. Called in `shmem_startup_hook`: at the postmaster's start, and at each crash restart,
+/// when the old block is gone.
+///
+/// The zeros are the kernel's: each start gets a new segment (`PGSharedMemoryCreate`, sysv_shmem.c 15.18), of which no byte is handed
+/// out twice (`ShmemAllocRaw`, shmem.c). Writing them again would fault in the 8 MB of the page slots before anything needs them.
+pub fn create() {
+    let mut found = false;
+    // SAFETY: shmem_startup_hook runs in the postmaster with shared memory in place. The block is
+    // cache-line aligned (ShmemAlloc), SharedState needs no more (asserted below) and consists of atomics
+    // and plain padding, for which the kernel's zeros are valid.
+    let state = unsafe { pg_sys::ShmemInitStruct(NAME.as_ptr(), size_of::<SharedState>(), &raw mut found) };
+    STATE.store(state.cast(), Ordering::Release);
+}
+
+const _: () = assert!(align_of::<SharedState>() <= 128);
+
+/// The block, or `None` if shared memory was never set up (`postgres -C`, single-user tools).
+pub fn state() -> Option<&'static SharedState> {
+    // SAFETY: set by `create` to a block that lives as long as the server's shared memory; children inherit the mapping
+    // and the pointer. The postmaster replaces it at a crash restart and keeps no reference beyond that.
+    unsafe { STATE.load(Ordering::Acquire).as_ref() }
+}
