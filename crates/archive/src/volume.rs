@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use types::{Base, ClusterFacts, VolumeId, VolumeName, is_wal_segment_size};
+use types::{Base, ClusterFacts, PgMajor, VolumeId, VolumeName, is_wal_segment_size};
 
 use crate::inventory::wal_name;
 use crate::location::RealStore;
@@ -53,6 +53,21 @@ pub(crate) struct Claim {
     format: u32,
     identity: Identity,
     key_fingerprint: Option<String>,
+}
+
+impl Claim {
+    /// Refuses the claim of a later release, whatever its other keys are.
+    fn check_format(json: &serde_json::Value) -> Result<()> {
+        let too_new = |why| ArchiveError::Settings(format!("the archive needs a newer pg_quorum: {why}"));
+        let number = |path| u32::deserialize(json.pointer(path)?).ok();
+        if let Some(format) = number("/format").filter(|format| *format != FORMAT) {
+            return Err(too_new(format!("unknown format {format}, expected {FORMAT}")));
+        }
+        match number("/identity/facts/pg_major").map(PgMajor::try_from) {
+            Some(Err(unsupported)) => Err(too_new(unsupported.to_string())),
+            Some(Ok(_)) | None => Ok(()),
+        }
+    }
 }
 
 /// The archive of one volume. Names of objects are relative to its folder.
@@ -215,14 +230,10 @@ impl Archive {
     pub(crate) async fn read_claim(&self, volume: VolumeId) -> Result<Claim> {
         let name = claim_name(volume);
         let json = envelope::open(None, &name, self.request().get(&name).await?)?;
-        let claim: Claim =
-            serde_json::from_slice(&json).map_err(|error| ArchiveError::damaged(&name, error))?;
-        if claim.format != FORMAT {
-            return Err(ArchiveError::Settings(format!(
-                "unknown format {} of the archive: expected {FORMAT}",
-                claim.format
-            )));
-        }
+        let damaged = |error| ArchiveError::damaged(&name, error);
+        let json = serde_json::from_slice(&json).map_err(damaged)?;
+        Claim::check_format(&json)?;
+        let claim: Claim = serde_json::from_value(json).map_err(damaged)?;
         if !claim.identity.describes(volume) {
             return Err(ArchiveError::damaged(&name, "it does not describe this volume"));
         }
@@ -302,5 +313,26 @@ impl VolumeArchive {
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         self.archive.request().delete(&self.full_name(name)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_claim_of_a_later_release_is_not_called_damaged() {
+        for claim in [
+            json!({"format": FORMAT + 1, "identity": "in another form"}),
+            json!({"format": FORMAT, "identity": {"facts": {"pg_major": 99}}}),
+        ] {
+            let message = Claim::check_format(&claim).unwrap_err().to_string();
+            assert!(
+                message.starts_with("the archive needs a newer pg_quorum"),
+                "{message}"
+            );
+        }
     }
 }

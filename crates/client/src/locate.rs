@@ -92,7 +92,7 @@ impl LocatedVolume {
             })
             && self
                 .segments()
-                .all(|status| status.base.is_none() && status.state != SegmentState::Damaged)
+                .all(|status| status.base.is_none() && !status.state.is_unusable())
             && !members().all(is_assigned)
     }
 
@@ -281,7 +281,7 @@ impl Search {
     fn is_enough(&self) -> bool {
         let can_vote = |segment| {
             self.status(segment)
-                .is_some_and(|status| status.state != SegmentState::Damaged)
+                .is_some_and(|status| !status.state.is_unusable())
         };
         match &self.highest {
             Some(membership) => QuorumSet::of(membership).is_write_quorum(can_vote),

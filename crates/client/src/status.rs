@@ -194,6 +194,7 @@ fn state(wire: &v1::SegmentStatus) -> Result<SegmentState, WireError> {
             v1::SegmentState::Importing => SegmentState::Importing,
             v1::SegmentState::Promised => SegmentState::Promised,
             v1::SegmentState::Active => SegmentState::Active,
+            v1::SegmentState::ReadOnly if wire.is_too_new => SegmentState::TooNew,
             v1::SegmentState::ReadOnly => SegmentState::ReadOnly,
             v1::SegmentState::Damaged => SegmentState::Damaged,
         },

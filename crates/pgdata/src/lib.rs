@@ -30,9 +30,9 @@ mod version;
 mod write;
 
 pub use compute::{
-    ComputeIdentity, DirectoryContents, ImportNote, become_replica, become_writer, clear_force, is_forced,
-    load_attachment, mark_tablespace, place_tripwire, request_force, save_attachment, starts_as_replica,
-    update_attachment,
+    ComputeIdentity, DirectoryContents, ImportNote, LegacyDirectory, become_replica, become_writer,
+    clear_force, is_forced, load_attachment, mark_tablespace, place_tripwire, request_force, save_attachment,
+    starts_as_replica, update_attachment,
 };
 pub use create::{
     AuthMethod, NewDirectory, NewDirectoryError, OrdinaryDirectory, ReplicaSettings, create_directory,

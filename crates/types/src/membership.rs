@@ -55,6 +55,7 @@ pub struct Membership {
     pub version: u64,
     /// Increases when members are found elsewhere. Only the volume's writer increases it, above every revision that it
     /// has met, so two nodes that disagree about an address end up with the same one.
+    #[serde(default)]
     pub address_revision: u64,
     pub members: Vec<SegmentMember>,
 }

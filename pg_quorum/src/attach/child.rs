@@ -4,12 +4,14 @@ use std::fs::File;
 
 use client::{Attachment, Taken};
 use pgdata::{
-    self, ComputeIdentity, DirectoryContents, Failure, ImportNote, Keep, Layout, PgdataError, Result,
+    self, ComputeIdentity, DirectoryContents, Failure, ImportNote, Keep, Layout, LegacyDirectory,
+    PgdataError, Result,
 };
 use types::{Base, VolumeId};
 
 use super::control_file::{LocalControl, check_version, read_control_file};
 use super::import::import_cluster;
+use super::legacy::{self, LastWriter};
 use super::open_replica::open_replica;
 use super::open_volume::{LastRun, open_volume};
 use super::report::{Report, Reporter};
@@ -45,6 +47,7 @@ async fn attach(settings: &AttachSettings, reporter: &Reporter) -> Result<()> {
         warm::forget_whole();
         if let Some(volume) = cached_volume(settings) {
             let layout = Layout::new(&settings.pgdata, &local_control.parsed.facts());
+            LegacyDirectory::detect(&layout).map_or(Ok(()), LegacyDirectory::finish)?;
             // The writer may use the files that these links lead to.
             pgdata::unlink_tablespaces(&layout)?;
             room::make(&layout, volume, false, reporter);
@@ -63,15 +66,17 @@ async fn open_as_writer(
     let mut cluster = look_at_cluster(settings, local_control)?;
     let layout = Layout::new(&settings.pgdata, &local_control.parsed.facts());
     let last_lease = last_lease::keep(settings, reporter);
-    let whole_since = warm::whole_since(&layout, local_control.parsed.state(), reporter);
+    let mut whole_since = warm::whole_since(&layout, local_control.parsed.state(), reporter);
     stages.end("writing out");
     let replica = replica_pages::take();
-    let are_pages_good =
-        whole_since.is_some() || replica.as_ref().is_some_and(|replica| replica.are_files_whole);
+    let legacy = LegacyDirectory::detect(&layout);
+    let keeps_files = whole_since.is_some()
+        || legacy.is_some()
+        || replica.as_ref().is_some_and(|replica| replica.are_files_whole);
     if cluster.contents == DirectoryContents::Cache
         && let Some(volume) = cached_volume(settings)
     {
-        room::make(&layout, volume, are_pages_good, reporter);
+        room::make(&layout, volume, keeps_files, reporter);
     }
     let held = take(settings, &cluster, reporter).await?;
     drop(last_lease);
@@ -98,6 +103,27 @@ async fn open_as_writer(
         slots::import(&settings.pgdata, &ready.attachment, &held.config.transport).await?;
     }
     let last_held = held.identity.last_held_epoch;
+    match legacy {
+        Some(legacy) if keep == Keep::Statistics => {
+            let state = local_control.parsed.state();
+            let last = LastWriter {
+                epoch: last_held,
+                state,
+            };
+            legacy::migrate(
+                legacy,
+                &layout,
+                last,
+                &ready.attachment,
+                &held.config.transport,
+                reporter,
+            )
+            .await?;
+            whole_since = warm::whole_since(&layout, state, reporter);
+        }
+        Some(legacy) => legacy.finish()?,
+        None => {}
+    }
     record_ownership(settings, held.identity, &ready.attachment)?;
     if keep == Keep::Statistics && whole_since == Some(last_held) {
         // Until something is changed, the local files are whole in this epoch as well.

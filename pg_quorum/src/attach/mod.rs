@@ -23,6 +23,7 @@ mod child;
 mod control_file;
 mod import;
 mod last_lease;
+mod legacy;
 mod open_replica;
 mod open_volume;
 mod own_report;

@@ -17,7 +17,7 @@ use crate::shared::SlotSaves;
 /// How much of the disk to leave free for the WAL of the server that starts.
 const SPARE_BYTES: u64 = 64 << 20;
 
-/// Saves the slots of the cluster that has been imported. Must be called while the directory is still that cluster's.
+/// Saves slots that only the directory has, as after an import. Must be called before the directory is cleared.
 pub async fn import(pgdata: &Path, attachment: &Attachment, transport: &Transport) -> Result<()> {
     let local = pgdata::read_slots(pgdata)?;
     let saved = update_slots(attachment, SlotSaves::IMPORT, transport, |slots| {

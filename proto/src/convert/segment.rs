@@ -223,7 +223,7 @@ impl From<SegmentState> for v1::SegmentState {
             SegmentState::Importing => v1::SegmentState::Importing,
             SegmentState::Promised => v1::SegmentState::Promised,
             SegmentState::Active => v1::SegmentState::Active,
-            SegmentState::ReadOnly => v1::SegmentState::ReadOnly,
+            SegmentState::ReadOnly | SegmentState::TooNew => v1::SegmentState::ReadOnly,
             SegmentState::Damaged => v1::SegmentState::Damaged,
         }
     }

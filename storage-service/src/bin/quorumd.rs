@@ -29,7 +29,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 ///
 /// Examples:
 ///   quorumd --node az1-1 --az az1 --listen 127.0.0.1:7101 --data /var/lib/quorumd
-///   quorumd --config /etc/quorumd.toml
+///   quorumd --config /etc/quorumd/az1-1.toml
 ///   quorumd --embedded --dir ./nodes --port-base 7100
 #[derive(Parser, Debug)]
 #[command(name = "quorumd", version, verbatim_doc_comment)]

@@ -77,7 +77,9 @@ const NODE_GAUGES: [NodeFigure; 5] = [
         |node| count(node, |it| matches!(it, Condition::Closed(_))),
     ),
     ("segments_unusable", "Segments that cannot be opened", |node| {
-        count(node, |it| matches!(it, Condition::Unusable { .. }))
+        count(node, |it| {
+            matches!(it, Condition::Unusable { .. } | Condition::TooNew { .. })
+        })
     }),
 ];
 

@@ -15,11 +15,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorum::segment::SegmentMeta;
 use serde::{Deserialize, Serialize};
 use types::{NodeName, SegmentId, VolumeId, VolumeName};
 
+use super::newer_format;
 use crate::disk::{Disk, Room};
-use crate::segment::{ClosedSegment, META_FILE_NAME, MetaFileError};
+use crate::segment::{ClosedSegment, META_FILE_NAME, MetaFileError, Segment};
 
 const NODE_FILE: &str = "node.json";
 const LABEL_FILE: &str = "volume.json";
@@ -54,6 +56,14 @@ pub enum DataDirError {
     NotADataDirectory { path: PathBuf, name: String },
     #[error(transparent)]
     Meta(#[from] MetaFileError),
+}
+
+/// The reason why a segment cannot be opened, as a message for people.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum OpenError {
+    Damaged(String),
+    /// A later release has written some of its files.
+    TooNew(String),
 }
 
 pub(super) fn io_error(path: &Path) -> impl Fn(io::Error) -> DataDirError {
@@ -119,7 +129,9 @@ impl DataDir {
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
         if has(META_FILE_NAME) {
             let old = ClosedSegment::read(&self.disk, &self.root, &self.node)?;
-            self.take_over(old.meta.segment).map_err(&failed)?;
+            // From here on, an earlier program refuses the directory. It would create the parts that have moved again.
+            Segment::format(&*self.disk, &self.root, &old.meta).map_err(&failed)?;
+            self.take_over(&old.meta).map_err(&failed)?;
         } else if !has(NODE_FILE)
             && let Some(name) = names.iter().find(|name| !HARMLESS_NAMES.contains(&name.as_str()))
         {
@@ -138,10 +150,13 @@ impl DataDir {
 
     /// Moves the only segment of an earlier version into its own directory. The metadata moves last, so that the next start
     /// continues after a crash.
-    fn take_over(&self, segment: SegmentId) -> io::Result<()> {
-        let target = self.segment(segment);
+    fn take_over(&self, meta: &SegmentMeta) -> io::Result<()> {
+        let target = self.segment(meta.segment);
         self.save_node_file(false)?;
         self.disk.create_dir_all(&target)?;
+        if let Some(volume) = meta.assignment.as_ref().map(|assignment| assignment.volume) {
+            self.save_label(&target, &VolumeLabel { volume, name: None })?;
+        }
         for name in OLD_PARTS.into_iter().chain([META_FILE_NAME]) {
             if self.root.join(name).try_exists()? {
                 self.rename(&self.root.join(name), &target.join(name))?;
@@ -210,12 +225,19 @@ impl DataDir {
         serde_json::from_slice(&self.disk.read(path).ok()??).ok()
     }
 
-    /// Reads a segment's directory without opening it. The error is a message for people.
-    pub fn inspect(&self, segment: SegmentId) -> Result<ClosedSegment, String> {
+    /// Reads a segment's directory without opening it.
+    pub fn inspect(&self, segment: SegmentId) -> Result<ClosedSegment, OpenError> {
         let dir = self.segment(segment);
-        let closed = ClosedSegment::read(&self.disk, &dir, &self.node).map_err(|error| error.to_string())?;
+        if let Some(why) = newer_format::find(&dir) {
+            return Err(OpenError::TooNew(why));
+        }
+        let closed = ClosedSegment::read(&self.disk, &dir, &self.node).map_err(|error| match error {
+            MetaFileError::TooNew { .. } => OpenError::TooNew(error.to_string()),
+            _ => OpenError::Damaged(error.to_string()),
+        })?;
         if closed.meta.segment != segment {
-            return Err(format!("{} holds segment {}", dir.display(), closed.meta.segment));
+            let why = format!("{} holds segment {}", dir.display(), closed.meta.segment);
+            return Err(OpenError::Damaged(why));
         }
         Ok(closed)
     }

@@ -19,6 +19,7 @@ mod copy_slots;
 mod copy_store;
 mod data_dir;
 mod mend;
+mod newer_format;
 mod no_answer;
 mod open_segment;
 mod scrub;
@@ -120,6 +121,18 @@ impl Node {
         };
         segments.open_recent().await;
         tracing::info!(node = %name, "listening on {address}, data in {}", segments.config().data.display());
+        Ok(Node::spawn(name, address, listener, segments, access, lock))
+    }
+
+    /// Starts the node's tasks. If this were `async`, every crate that starts a node would compile all services again.
+    fn spawn(
+        name: String,
+        address: SocketAddr,
+        listener: TcpListener,
+        segments: Arc<Segments>,
+        access: Arc<Access>,
+        lock: DataDirLock,
+    ) -> Node {
         let sweeper = tokio::spawn(Arc::clone(&segments).sweep());
         let observed = ObservedNode {
             segments,
@@ -128,7 +141,7 @@ impl Node {
         };
         let (stop_server, stopped) = oneshot::channel();
         let server = tokio::spawn(serve(listener, observed.clone(), stopped));
-        Ok(Node {
+        Node {
             name,
             address,
             observed,
@@ -136,7 +149,7 @@ impl Node {
             server,
             stop_server: Some(stop_server),
             _lock: lock,
-        })
+        }
     }
 
     pub fn address(&self) -> SocketAddr {

@@ -3,7 +3,8 @@
 //! ```text
 //!   add ──▶ Closed ── request ──▶ Open ── retire, delete ──▶ Removed
 //!             │  ▲──── idle ───────┘
-//!             └── cannot be opened ──▶ Unusable (later requests try again)
+//!             ├── cannot be opened ──▶ Unusable (later requests try again)
+//!             └── has files of a later release ──▶ TooNew
 //! ```
 //! Invariant: a directory is open at most once. A segment is refused as unknown only if its directory is gone, because
 //! the writer then replaces it. A request waits for a segment that is opening or closing.
@@ -31,7 +32,7 @@ use types::{SegmentId, VolumeId};
 
 pub use remove::Removal;
 
-use super::data_dir::{DataDir, io_error};
+use super::data_dir::{DataDir, OpenError, io_error};
 use super::{DataDirError, NoAnswer, NodeConfig, OpenSegment, VolumeLabel};
 use crate::clock::Clock;
 use crate::disk::{Disk, is_no_space};
@@ -63,7 +64,14 @@ pub struct Segments {
 pub enum Condition {
     Open(Arc<OpenSegment>),
     Closed(Arc<ClosedSegment>),
-    Unusable { why: String, since: Instant },
+    Unusable {
+        why: String,
+        since: Instant,
+    },
+    /// Its files are left as they are, for a newer program.
+    TooNew {
+        why: String,
+    },
     Removed,
 }
 
@@ -86,10 +94,25 @@ struct Entry {
 }
 
 impl Condition {
-    fn unusable(why: String) -> Condition {
-        Condition::Unusable {
-            why,
-            since: Instant::now(),
+    fn unusable(error: OpenError) -> Condition {
+        match error {
+            OpenError::Damaged(why) => Condition::Unusable {
+                why,
+                since: Instant::now(),
+            },
+            OpenError::TooNew(why) => Condition::TooNew { why },
+        }
+    }
+
+    fn log_if_unusable(&self, dir: &DataDir, segment: SegmentId) {
+        match self {
+            Condition::Unusable { why, .. } => {
+                tracing::error!(node = %dir.node, %segment, "the segment is damaged and does not vote: {why}");
+            }
+            Condition::TooNew { why } => {
+                tracing::error!(node = %dir.node, %segment, "the segment does not vote: {why}");
+            }
+            Condition::Open(_) | Condition::Closed(_) | Condition::Removed => {}
         }
     }
 
@@ -104,7 +127,7 @@ impl Condition {
         match self {
             Condition::Open(open) => open.segment.volume().is_none(),
             Condition::Closed(closed) => closed.meta.assignment.is_none(),
-            Condition::Unusable { .. } | Condition::Removed => false,
+            Condition::Unusable { .. } | Condition::TooNew { .. } | Condition::Removed => false,
         }
     }
 }
@@ -129,9 +152,7 @@ impl Entry {
                 name: label.and_then(|label| label.name),
             });
         }
-        if let Condition::Unusable { why, .. } = &condition {
-            tracing::error!(node = %dir.node, %segment, "the segment is damaged and does not vote: {why}");
-        }
+        condition.log_if_unusable(dir, segment);
         Arc::new(Entry {
             segment,
             label,
@@ -220,7 +241,8 @@ impl Segments {
     /// Returns the segment that a request names, and opens it if it is closed.
     ///
     /// # Errors
-    /// `NotMember` if the node has no such segment of that volume, `Damaged` if it cannot be opened.
+    /// `NotMember` if the node has no such segment of that volume, `Damaged` if it cannot be opened, `failed_precondition` if it
+    /// is too new.
     pub async fn find(self: &Arc<Self>, context: &RequestContext) -> Result<Arc<OpenSegment>, NoAnswer> {
         self.open(self.entry(context.volume, context.segment)?).await
     }
@@ -291,8 +313,6 @@ impl Segments {
         let segment = entry.segment;
         let mut reports = entry.transition.lock().await;
         self.check_running()?;
-        let damaged =
-            |why: &str| self.refuse(Refusal::Damaged, &format!("cannot open segment {segment}: {why}"));
         let known_problem = match entry.condition() {
             Condition::Open(open) => {
                 entry.note_request();
@@ -300,9 +320,10 @@ impl Segments {
             }
             Condition::Removed => return Err(self.unknown(segment)),
             Condition::Unusable { why, since } if since.elapsed() < REOPEN_PAUSE => {
-                return Err(damaged(&why));
+                return Err(self.cannot_open(segment, &OpenError::Damaged(why)));
             }
-            Condition::Unusable { why, .. } => Some(why),
+            Condition::Unusable { why, .. } => Some(OpenError::Damaged(why)),
+            Condition::TooNew { why } => return Err(self.cannot_open(segment, &OpenError::TooNew(why))),
             Condition::Closed(_) => None,
         };
         let (this, unused_for) = (Arc::clone(&self), entry.last_request.lock().elapsed());
@@ -317,9 +338,12 @@ impl Segments {
                 name,
                 unused_for,
             )
-            .map_err(|error| error.to_string())
+            .map_err(|error| OpenError::Damaged(error.to_string()))
         });
-        match opened.await.unwrap_or_else(|panic| Err(panic.to_string())) {
+        match opened
+            .await
+            .unwrap_or_else(|panic| Err(OpenError::Damaged(panic.to_string())))
+        {
             Ok(open) => {
                 let open = Arc::new(open);
                 open.segment.restore_reports(std::mem::take(&mut reports));
@@ -329,12 +353,25 @@ impl Segments {
                 tracing::info!(node = %self.config.name, %segment, scl = %open.segment.log().scl(), "opened a segment");
                 Ok(open)
             }
-            Err(why) => {
-                if known_problem.as_ref() != Some(&why) {
-                    tracing::error!(node = %self.config.name, %segment, "the segment is damaged and does not vote: {why}");
+            Err(error) => {
+                let condition = Condition::unusable(error.clone());
+                if known_problem.as_ref() != Some(&error) {
+                    condition.log_if_unusable(&self.dir, segment);
                 }
-                *entry.condition.lock() = Condition::unusable(why.clone());
-                Err(damaged(&why))
+                *entry.condition.lock() = condition;
+                Err(self.cannot_open(segment, &error))
+            }
+        }
+    }
+
+    fn cannot_open(&self, segment: SegmentId, error: &OpenError) -> NoAnswer {
+        match error {
+            OpenError::Damaged(why) => {
+                self.refuse(Refusal::Damaged, &format!("cannot open segment {segment}: {why}"))
+            }
+            // Not a refusal: a writer of 0.1.0 replaces a member within seconds of one that it does not know.
+            OpenError::TooNew(why) => {
+                Status::failed_precondition(format!("node {}: {why}", self.config.name)).into()
             }
         }
     }

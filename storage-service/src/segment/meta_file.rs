@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use quorum::segment::{META_VERSION, MetaError, SegmentMeta, decode_meta, encode_meta};
+use quorum::segment::{MetaError, SegmentMeta, decode_meta, encode_meta};
 use types::NodeName;
 
 use crate::disk::{Disk, is_no_space, is_unreadable, read_around_bad_blocks};
@@ -79,10 +79,12 @@ impl MetaFile {
             path: path.clone(),
             source,
         })?;
-        let (meta, is_whole) = decode(&stored).map_err(|source| match source {
-            MetaError::Version(format) if format > META_VERSION => MetaFileError::TooNew { path, source },
-            MetaError::Major(_) => MetaFileError::TooNew { path, source },
-            _ => MetaFileError::Damaged { path, source },
+        let (meta, is_whole) = decode(&stored).map_err(|source| {
+            if source.is_too_new() {
+                MetaFileError::TooNew { path, source }
+            } else {
+                MetaFileError::Damaged { path, source }
+            }
         })?;
         if meta.node != *node {
             return Err(MetaFileError::OtherNode {
@@ -207,6 +209,7 @@ fn decode(stored: &[u8]) -> Result<(SegmentMeta, bool), MetaError> {
     match (decode_copy(first), decode_copy(second)) {
         (Ok(meta), Ok(_)) => Ok((meta, true)),
         (Ok(meta), Err(_)) | (Err(_), Ok(meta)) => Ok((meta, false)),
+        (Err(_), Err(error)) if error.is_too_new() => Err(error),
         (Err(error), Err(_)) => Err(error),
     }
 }

@@ -42,6 +42,7 @@ pub use append::{AppendOutcome, ack_of};
 pub use archive_reports::REPORT_LIFE;
 pub use closed::{ClosedSegment, PeerReports};
 pub use meta_file::{FILE_NAME as META_FILE_NAME, MetaFileError};
+pub(crate) use slots::newer_slots_format;
 
 use crate::abort::AbortOnPanic;
 use crate::clock::Clock;

@@ -73,11 +73,22 @@ fn encode(saved: &SavedSlots) -> Vec<u8> {
 }
 
 fn decode(stored: &[u8]) -> Option<SavedSlots> {
+    decode_slots(verified(stored)?.strip_prefix(MAGIC)?)
+}
+
+/// Returns the bytes before the checksum, if it is right.
+fn verified(stored: &[u8]) -> Option<&[u8]> {
     let (content, checksum) = stored.split_last_chunk::<4>()?;
-    if crc32c::crc32c(content) != u32::from_le_bytes(*checksum) {
-        return None;
-    }
-    decode_slots(content.strip_prefix(MAGIC)?)
+    (crc32c::crc32c(content) == u32::from_le_bytes(*checksum)).then_some(content)
+}
+
+/// Returns the format and the path of the file in a segment's directory, if a later release has written it.
+pub(crate) fn newer_slots_format(dir: &Path) -> Option<(u32, PathBuf)> {
+    let path = dir.join(FILE_NAME);
+    let stored = std::fs::read(&path).ok()?;
+    let (known, prefix) = MAGIC.split_last()?;
+    let found = verified(&stored)?.strip_prefix(prefix)?.first()?;
+    (found > known).then(|| (u32::from(found - b'0'), path))
 }
 
 /// These functions block.

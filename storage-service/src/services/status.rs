@@ -46,6 +46,12 @@ fn segment_status(config: &NodeConfig, listed: &ListedSegment) -> Option<v1::Seg
             message: format!("the segment cannot be opened: {why}"),
             ..v1::SegmentStatus::default()
         },
+        Condition::TooNew { why } => v1::SegmentStatus {
+            state: v1::SegmentState::ReadOnly.into(),
+            is_too_new: true,
+            message: why.clone(),
+            ..v1::SegmentStatus::default()
+        },
         Condition::Removed => return None,
     };
     let name = listed.label.as_ref().and_then(|label| label.name.as_ref());

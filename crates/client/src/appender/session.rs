@@ -155,7 +155,10 @@ impl Session {
                 Ok(None) | Err(_) => break CallError::Broken("the node ended the stream".into()),
             };
             if let Some(failure) = reply.failure {
-                break tonic::Status::new(failure.code.into(), failure.message).into();
+                break match failure.code.into() {
+                    tonic::Code::FailedPrecondition => CallError::Incompatible(failure.message),
+                    code => tonic::Status::new(code, failure.message).into(),
+                };
             }
             match self.apply_reply(reply) {
                 Ok(()) => had_worked = true,

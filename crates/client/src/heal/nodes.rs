@@ -79,6 +79,7 @@ impl Nodes {
                 .get_mut(&member.segment)
                 .expect("the view has each member");
             seen.condition = match (seen.condition, node, segment) {
+                (_, _, Some(segment)) if segment.state == SegmentState::TooNew => Condition::TooNew,
                 (Condition::Damaged, None, _) => Condition::Unavailable,
                 (Condition::Damaged, Some(_), None) => Condition::Missing,
                 (Condition::CatchingUp(_), _, Some(segment)) if segment.is_left_behind => Condition::Damaged,

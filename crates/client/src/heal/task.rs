@@ -111,6 +111,9 @@ impl Task {
             Decision::Wait(Waiting::Pages) if self.copies.1.elapsed() > COPY_PATIENCE => Err(
                 "a member does not get its pages; see quorumctl node status, and its node's log".to_owned(),
             ),
+            Decision::Wait(Waiting::Upgrade) => {
+                Err(format!("{}; see quorumctl node status", Waiting::Upgrade))
+            }
             Decision::Wait(waiting) => Ok(waiting.to_string()),
             Decision::Replace(due) => self.replace(due).await,
             Decision::Finish(new) => {

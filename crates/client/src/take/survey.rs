@@ -107,6 +107,9 @@ impl Found {
             (Ok(_), Some(status)) if status.state == SegmentState::Damaged => {
                 Some(format!("does not vote: damaged: {}", status.message))
             }
+            (Ok(_), Some(status)) if status.state == SegmentState::TooNew => {
+                Some(format!("does not vote: {}", status.message))
+            }
             (Ok(_), Some(_)) => None,
         };
         Found {

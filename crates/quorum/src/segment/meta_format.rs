@@ -29,7 +29,8 @@
 //! Formats 3 to 5 have the same layout. The numbers make earlier programs refuse a segment: one that knows only format 3 takes
 //! every log for PostgreSQL 15's, and one that knows only format 4 cannot read compressed pages.
 //!
-//! Format 2 is still read. It has four unused bytes after the volume, and neither stamp nor ways.
+//! Formats 1 and 2 are still read. They have four unused bytes after the volume, and neither stamp nor ways. Format 1 also lacks
+//! the address revision.
 //!
 //! The file is written beside the old one, synced, renamed over it, and the directory is synced.
 
@@ -43,7 +44,7 @@ use super::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
 
 const MAGIC: &[u8; 8] = b"PGQSEGM\n";
 pub const VERSION: u32 = 5;
-const OLDEST_VERSION: u32 = 2;
+const OLDEST_VERSION: u32 = 1;
 const HEADER_BYTES: usize = 20;
 
 /// An error in the stored form of a segment's metadata.
@@ -61,6 +62,17 @@ pub enum MetaError {
     Checksum,
     #[error("invalid segment metadata at byte {offset}: {what}")]
     Body { offset: usize, what: &'static str },
+}
+
+impl MetaError {
+    /// Whether a later release has written the metadata.
+    pub fn is_too_new(&self) -> bool {
+        match self {
+            MetaError::Version(format) => *format > VERSION,
+            MetaError::Major(_) => true,
+            MetaError::Magic | MetaError::Checksum | MetaError::Body { .. } => false,
+        }
+    }
 }
 
 /// Returns the stored form of the metadata.
@@ -133,7 +145,7 @@ pub fn decode_meta(file: &[u8]) -> Result<SegmentMeta, MetaError> {
         segment: SegmentId(body.uuid()?),
         assignment: body.option(|body| {
             let volume = VolumeId(body.uuid()?);
-            if body.version == 2 {
+            if body.version <= 2 {
                 body.u32()?;
             }
             Ok(Assignment {
@@ -339,13 +351,13 @@ impl Reader<'_> {
     }
 
     fn membership(&mut self) -> Result<Membership, MetaError> {
-        let stamp = if self.version == 2 {
+        let stamp = if self.version <= 2 {
             Epoch::NONE
         } else {
             self.epoch()?
         };
         let version = self.u64()?;
-        let address_revision = self.u64()?;
+        let address_revision = if self.version == 1 { 0 } else { self.u64()? };
         let count = self.u32()?;
         let mut members = Vec::new();
         for _ in 0..count {
@@ -354,7 +366,7 @@ impl Reader<'_> {
                 node: NodeName(self.text()?),
                 az: AzName(self.text()?),
                 address: self.text()?,
-                way: if self.version == 2 {
+                way: if self.version <= 2 {
                     Way::Stays
                 } else {
                     self.way()?
@@ -478,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn format_2_is_read_as_one_set_without_a_stamp() {
+    fn formats_1_and_2_are_read_as_one_set_without_a_stamp() {
         let mut meta = full();
         let membership = &mut meta.assignment.as_mut().unwrap().membership;
         (membership.stamp, membership.members[0].way) = (Epoch::NONE, Way::Stays);
@@ -488,7 +500,12 @@ mod tests {
         body.remove(way);
         body.drain(volume_end + 8..volume_end + 8 + 24);
         body.splice(volume_end..volume_end, [0; 4]);
-        assert_eq!(decode_meta(&file_of(2, &body)), Ok(meta));
+        assert_eq!(decode_meta(&file_of(2, &body)), Ok(meta.clone()));
+
+        let address_revision = volume_end + 4 + 8 + 8;
+        body.drain(address_revision..address_revision + 8);
+        meta.assignment.as_mut().unwrap().membership.address_revision = 0;
+        assert_eq!(decode_meta(&file_of(1, &body)), Ok(meta));
     }
 
     #[test]

@@ -88,6 +88,15 @@ pub enum SegmentState {
     /// The disk failed or is full.
     ReadOnly,
     Damaged,
+    /// A later release has written its files. It is intact, and votes again when its node has been upgraded.
+    TooNew,
+}
+
+impl SegmentState {
+    /// Whether the segment neither votes nor can be relied on for what it reports.
+    pub fn is_unusable(self) -> bool {
+        matches!(self, SegmentState::Damaged | SegmentState::TooNew)
+    }
 }
 
 /// The state machine of one segment.

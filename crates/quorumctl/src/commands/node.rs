@@ -82,9 +82,10 @@ struct NodeFacts {
     is_draining: bool,
 }
 
-#[derive(Serialize, Debug)]
+/// A node without a segment has the same keys, with empty values.
+#[derive(Serialize, Debug, Default)]
 struct StatusRow {
-    segment: String,
+    segment: Option<String>,
     volume: Option<String>,
     volume_name: Option<String>,
     is_closed: bool,
@@ -138,7 +139,8 @@ impl NodeRow {
         let state = status.map_or(SegmentState::Unassigned, |status| status.state);
         NodeRow {
             address: address.to_owned(),
-            is_well: !matches!(state, SegmentState::Damaged | SegmentState::ReadOnly)
+            is_well: !state.is_unusable()
+                && state != SegmentState::ReadOnly
                 && status.is_none_or(|status| status.message.is_empty()),
             error: None,
             node: Some(NodeFacts {
@@ -148,7 +150,7 @@ impl NodeRow {
                 is_draining: node.is_draining,
             }),
             state: Some(state_name(state)),
-            status: status.map(StatusRow::of),
+            status: Some(status.map(StatusRow::of).unwrap_or_default()),
         }
     }
 }
@@ -156,7 +158,7 @@ impl NodeRow {
 impl StatusRow {
     fn of(status: &SegmentStatus) -> StatusRow {
         StatusRow {
-            segment: status.segment.to_string(),
+            segment: Some(status.segment.to_string()),
             volume: status.volume.map(|volume| volume.to_string()),
             volume_name: status.volume_name.as_ref().map(ToString::to_string),
             is_closed: status.is_closed,
@@ -198,6 +200,7 @@ pub fn state_name(state: SegmentState) -> &'static str {
         SegmentState::Active => "active",
         SegmentState::ReadOnly => "read_only",
         SegmentState::Damaged => "damaged",
+        SegmentState::TooNew => "too_new",
     }
 }
 

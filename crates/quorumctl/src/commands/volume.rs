@@ -150,7 +150,7 @@ impl VolumeRow {
                     scl: status.map(|status| status.scl.0),
                     way: member.way,
                     can_vote: status.is_some_and(|status| {
-                        !matches!(status.state, SegmentState::Damaged | SegmentState::Unassigned)
+                        !status.state.is_unusable() && status.state != SegmentState::Unassigned
                     }),
                 }
             })

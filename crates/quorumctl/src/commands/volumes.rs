@@ -59,7 +59,7 @@ impl ListRow {
         let found: Vec<&SegmentStatus> = members
             .iter()
             .filter_map(|member| segments().find(|status| status.segment == member.segment))
-            .filter(|status| !matches!(status.state, SegmentState::Damaged | SegmentState::Unassigned))
+            .filter(|status| !status.state.is_unusable() && status.state != SegmentState::Unassigned)
             .collect();
         let held = found
             .iter()

@@ -21,7 +21,8 @@ pub async fn final_lsn(config: &ClientConfig) -> Result<Lsn> {
     let is_sound = |segment| {
         volume.members().any(|(_, status)| {
             status.segment == segment
-                && !matches!(status.state, SegmentState::Damaged | SegmentState::Unassigned)
+                && !status.state.is_unusable()
+                && status.state != SegmentState::Unassigned
         })
     };
     ensure!(

@@ -321,6 +321,13 @@ impl FjallStore {
     }
 }
 
+/// Returns the format of the store in `directory`, if a later version of the engine has written it (fjall 3.1.13, `version.rs`).
+pub(crate) fn newer_store_format(directory: &Path) -> Option<u32> {
+    let marker = fs::read(directory.join("version")).ok()?;
+    let format = *marker.strip_prefix(b"FJL")?.first()?;
+    (format > u8::from(fjall::FormatVersion::V3)).then_some(format.into())
+}
+
 /// Replaces the engine's journal with an empty one. Without any journal, the engine would restart its count
 /// of commits and see none of the flushed data (fjall 3.1.13, `Database::recover`).
 pub(super) fn empty_journal(directory: &Path) -> io::Result<()> {

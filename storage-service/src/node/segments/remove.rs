@@ -8,7 +8,7 @@ use quorum::{Refusal, Refused};
 use tokio::task::spawn_blocking;
 use types::{Epoch, SegmentId, VolumeId};
 
-use super::{Condition, Entry, Segments};
+use super::{Condition, Entry, OpenError, Segments};
 use crate::node::NoAnswer;
 
 /// The reason for removing a segment, which determines when it refuses.
@@ -100,14 +100,14 @@ impl Segments {
                 open.settle().await;
                 spawn_blocking(move || open.stop()).await?;
             }
-            Condition::Closed(_) | Condition::Unusable { .. } => {
+            Condition::Closed(_) | Condition::Unusable { .. } | Condition::TooNew { .. } => {
                 let (this, segment) = (Arc::clone(&self), entry.segment);
                 match spawn_blocking(move || this.dir.inspect(segment)).await? {
                     Ok(closed) => removal.check(&closed.meta, Duration::ZERO)?,
-                    Err(_) if matches!(removal, Removal::Retired { .. } | Removal::Deleted) => {}
-                    Err(why) => {
-                        return Err(self.refuse(Refusal::Damaged, &format!("cannot read the segment: {why}")));
-                    }
+                    // A segment that is too new is kept: it may have promised a later epoch, or have a living writer.
+                    Err(OpenError::Damaged(_))
+                        if matches!(removal, Removal::Retired { .. } | Removal::Deleted) => {}
+                    Err(error) => return Err(self.cannot_open(segment, &error)),
                 }
             }
         }

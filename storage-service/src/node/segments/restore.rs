@@ -87,7 +87,10 @@ impl Segments {
         if !SNAPSHOT_FORMATS.contains(&manifest.format.as_str()) {
             return Err(self.refuse(
                 Refusal::Damaged,
-                &format!("does not know the snapshot's format {:?}", manifest.format),
+                &format!(
+                    "needs a newer quorumd: it does not know the snapshot's format {:?}",
+                    manifest.format
+                ),
             ));
         }
         let needed_bytes = manifest

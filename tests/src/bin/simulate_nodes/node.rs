@@ -62,7 +62,7 @@ impl NodeProcess {
                         checked.check_log(open, durable_end);
                         checked.read_pages(open, durable_end, &mut random);
                     }
-                    Condition::Unusable { why, .. } => self.note_trouble(why),
+                    Condition::Unusable { why, .. } | Condition::TooNew { why } => self.note_trouble(why),
                     Condition::Closed(_) | Condition::Removed => {}
                 }
             }

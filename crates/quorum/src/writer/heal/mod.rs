@@ -43,6 +43,8 @@ pub enum Condition {
     Damaged,
     /// Its node answers, and does not have it.
     Missing,
+    /// Its node is too old for its files. It is replaced only by order.
+    TooNew,
 }
 
 /// The writer's view of one member.
@@ -100,6 +102,7 @@ pub enum Waiting {
     Member,
     Log,
     Pages,
+    Upgrade,
 }
 
 impl fmt::Display for Waiting {
@@ -110,6 +113,7 @@ impl fmt::Display for Waiting {
             Waiting::Member => "waiting for a member to come back",
             Waiting::Log => "waiting for a member to get the log",
             Waiting::Pages => "waiting for a member to get the pages",
+            Waiting::Upgrade => "waiting for a member's node to get a newer quorumd",
         })
     }
 }

@@ -92,6 +92,8 @@ impl Planner {
         let members = || view.members.values();
         if !due.is_empty() {
             Decision::Replace(due)
+        } else if members().any(is_too_new) {
+            Decision::Wait(Waiting::Upgrade)
         } else if !members().all(is_voting) {
             Decision::Wait(Waiting::Member)
         } else if !members().all(|member| self.has_pages(member)) {
@@ -113,8 +115,9 @@ impl Planner {
         let are_back = !on_way(Way::Joins).all(|(_, member)| is_voting(member))
             && on_way(Way::Leaves)
                 .all(|(segment, member)| is_voting(member) && !self.orders.contains_key(&segment));
-        let has_failed =
-            on_way(Way::Joins).any(|(segment, _)| self.failure(segment, JOIN_PATIENCE, now).is_some());
+        let has_failed = on_way(Way::Joins).any(|(segment, member)| {
+            is_too_new(member) || self.failure(segment, JOIN_PATIENCE, now).is_some()
+        });
         if (are_back || has_failed || !has_quorum(view, &new, is_voting))
             && self.obstacle(view, &old).is_none()
         {
@@ -158,7 +161,7 @@ impl Planner {
     fn failure(&self, segment: SegmentId, patience: Duration, now: Monotonic) -> Option<Cause> {
         let (condition, since) = self.conditions[&segment];
         let (cause, patience) = match condition {
-            Condition::Voting => return None,
+            Condition::Voting | Condition::TooNew => return None,
             Condition::Missing => (Cause::Gone, Duration::ZERO),
             Condition::Damaged => (Cause::Gone, DAMAGE_PATIENCE),
             Condition::CatchingUp(_) => (Cause::Gone, patience.max(JOIN_PATIENCE)),
@@ -170,6 +173,10 @@ impl Planner {
 
 fn is_voting(member: &MemberView) -> bool {
     member.condition == Condition::Voting
+}
+
+fn is_too_new(member: &MemberView) -> bool {
+    member.condition == Condition::TooNew
 }
 
 /// Whether the members of `membership` for which `has` returns true are a write quorum.

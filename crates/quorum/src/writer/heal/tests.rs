@@ -34,13 +34,14 @@ fn planner() -> Planner {
 }
 
 /// Decides with one letter for each member: `v` votes, `.` is silent, `m` is missing, `d` is damaged, `p` lacks the pages, `l`
-/// lacks the VDL, `u` has not persisted the membership.
+/// lacks the VDL, `u` has not persisted the membership, `n` is too new for its node.
 fn decide(planner: &mut Planner, membership: Membership, letters: &str, seconds: u64) -> String {
     let view_of = |letter| MemberView {
         condition: match letter {
             '.' => Condition::Unavailable,
             'm' => Condition::Missing,
             'd' => Condition::Damaged,
+            'n' => Condition::TooNew,
             _ => Condition::Voting,
         },
         scl: if "vpu".contains(letter) { VDL } else { Lsn(50) },
@@ -72,6 +73,25 @@ fn a_missing_member_is_replaced_immediately_and_a_silent_one_after_the_wait() {
     assert_eq!(decide(planner, six(), "vvvv.d", 610), "replace EF");
     planner.replace_after = None;
     assert_eq!(decide(planner, six(), "vvvv.m", 611), "Wait(Member)");
+}
+
+#[test]
+fn a_member_that_is_too_new_for_its_node_is_replaced_only_by_order() {
+    let planner = &mut planner();
+    assert_eq!(decide(planner, six(), "vvvvvn", 0), "Wait(Upgrade)");
+    assert_eq!(decide(planner, six(), "vvvvvn", 86_400), "Wait(Upgrade)");
+    assert_eq!(decide(planner, six(), "vvvvmn", 86_400), "replace E");
+    planner.order(
+        member('F').segment,
+        "G".into(),
+        Monotonic(Duration::from_secs(86_400)),
+    );
+    assert_eq!(decide(planner, six(), "vvvvvn", 86_400), "replace F");
+}
+
+#[test]
+fn a_new_member_that_is_too_new_for_its_node_does_not_hold_up_healing() {
+    assert_eq!(decide(&mut planner(), joint(), "vvvvv.n", 0), "ABCDEF");
 }
 
 #[test]
