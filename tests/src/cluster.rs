@@ -29,6 +29,8 @@ pub struct Plan {
     pub plain: bool,
     /// How long the cluster may exist before its test counts as hung. By default 15 minutes, or three hours at full length.
     pub time_limit: Option<Duration>,
+    /// The programs to begin with, in place of the current build.
+    pub binaries: Option<Binaries>,
 }
 
 /// Six nodes and a place for a server. All processes are killed on drop.
@@ -85,7 +87,10 @@ impl Cluster {
         let account = Account::for_servers().expect("an account for servers");
         let scratch = Scratch::new(&account, name);
         let layout = DeploymentLayout::new(scratch.path());
-        let binaries = Binaries::locate()
+        let binaries = plan
+            .binaries
+            .clone()
+            .unwrap_or_else(Binaries::locate)
             .copy_to(&layout.bin(), &account)
             .expect("quorumd is built");
         account.create_dir(&layout.computes()).expect("make compute/");
@@ -113,6 +118,15 @@ impl Cluster {
             computes: 1,
             _scratch: scratch,
         }
+    }
+
+    /// Replaces the programs, as a package does. Nodes and the cluster's server use them from their next start on.
+    ///
+    /// # Panics
+    /// If they are not built.
+    pub fn install(&mut self, binaries: &Binaries) {
+        let copies = binaries.copy_to(&self.layout.bin(), &self.server.account);
+        self.server.binaries = copies.expect("copy the programs");
     }
 
     /// Runs `initdb` and writes the settings of a compute.

@@ -19,6 +19,7 @@ pub mod members;
 pub mod ports;
 pub mod postgres_tests;
 pub mod replica;
+pub mod sample;
 pub mod scratch;
 pub mod sql;
 pub mod status;

@@ -22,6 +22,7 @@ mod node;
 mod packages;
 mod postgres_source;
 mod process;
+mod release;
 mod root;
 mod seaweedfs;
 mod server;
@@ -39,6 +40,7 @@ pub use postgres_source::{PostgresSource, extension_source, pg_isolation_regress
 pub use process::{
     all_processes, descendants, is_alive, is_alive_as, kill, wait_until_gone, wait_until_reaped,
 };
+pub use release::Release;
 pub use root::as_root;
 pub use rustix::process::Signal;
 pub use seaweedfs::{SEAWEEDFS_VERSION, seaweedfs, seaweedfs_directory};

@@ -192,7 +192,7 @@ impl Server {
     /// Waits until a postmaster that has ended is gone. A process exists until its parent has collected its exit code,
     /// and PostgreSQL considers the postmaster named in `postmaster.pid` alive as long as it exists (`CreateLockFile`
     /// in `miscinit.c`).
-    fn wait_for_former_postmaster(&self) {
+    pub fn wait_for_former_postmaster(&self) {
         if let Some(pid) = postmaster_pid(&self.pgdata).filter(|pid| !is_alive(*pid)) {
             wait_until_reaped(pid, Duration::from_secs(10));
         }

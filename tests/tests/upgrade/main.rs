@@ -1,0 +1,5 @@
+//! Upgrades from the builds of earlier releases, with the steps of docs/releases.md.
+
+mod record;
+mod rolling;
+mod stopped;
