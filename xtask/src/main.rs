@@ -51,6 +51,13 @@ enum Task {
     ///
     /// Example: cargo xtask bench commit --seconds 10 --json figures.json
     Bench(Box<bench::BenchOptions>),
+    /// Print the manual's plot as SVG.
+    ///
+    /// Example: cargo xtask plot figures.json >tpc-b.svg
+    Plot {
+        /// A file that `cargo xtask bench --json` has written.
+        run: PathBuf,
+    },
     /// Build Debian packages into target/packages, with a directory for each version of PostgreSQL.
     ///
     /// Example: cargo xtask package --postgres 17
@@ -75,6 +82,10 @@ fn dispatch(arguments: Arguments) -> Result<ExitCode> {
         Task::Up(options) => cluster::up(&options).map(|()| ExitCode::SUCCESS),
         Task::Down { dir } => cluster::down(&dir).map(|()| ExitCode::SUCCESS),
         Task::Test(options) => verify::test(&options),
+        Task::Plot { run } => {
+            print!("{}", bench::bar_chart::bar_chart(&run)?);
+            Ok(ExitCode::SUCCESS)
+        }
         Task::Fuzz(options) => fuzz::fuzz(&options),
         Task::Package(options) => package::package(&options).map(|()| ExitCode::SUCCESS),
         Task::Train(options) => bench::train(&options).map(|()| ExitCode::SUCCESS),

@@ -4,6 +4,7 @@
 mod archive;
 mod attach;
 mod attach_replica;
+pub mod bar_chart;
 mod beside_a_load;
 mod cache_size;
 mod cached;
