@@ -7,7 +7,7 @@
 //! image (the visibility map's implied changes), and transaction state.
 //!
 //! The server runs PostgreSQL's own regression tests, and a workload designed to produce every kind of record. The share
-//! (`PG_QUORUM_TEST_SHARE=1`) is one run of that workload, with checksums, and the test in `map_forms`.
+//! (`PG_QUORUM_TEST_SHARE=1`) has only one run of that workload, with checksums.
 
 mod files;
 mod map_forms;
@@ -135,9 +135,6 @@ impl Run {
 
 #[test]
 fn redo_that_is_wrong_on_purpose_is_noticed() {
-    if is_share() {
-        return println!("not in the share: this tests the comparisons, which are the same for all versions");
-    }
     let run = Run::new("redo-wrong", &[], &workload::settings(), workload::run_quick);
     assert_eq!(run.replay.mismatches, []);
     assert_eq!(run.compare(&run.replay).mismatches, []);

@@ -72,6 +72,12 @@ pub fn up(options: &UpOptions) -> Result<()> {
     let layout = DeploymentLayout::new(&directory);
     let binaries = built.copy_to(&layout.bin(), &account)?;
     let nodes = six_nodes(&layout, record.node_port_base());
+    if nodes.iter().any(|node| runs_another_build(node, &binaries)) {
+        report::step(&format!(
+            "The running processes keep their earlier build. To upgrade them: cargo xtask down --dir {}, then up again",
+            quoted(&directory.display().to_string())
+        ));
+    }
     let certificates = record
         .tls
         .then(|| Certificates::make(&layout.pki(), &binaries, &account))
@@ -188,6 +194,13 @@ fn refuse_other_content(directory: &Path) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn runs_another_build(node: &NodeProcess, binaries: &Binaries) -> bool {
+    let running = node
+        .running_pid()
+        .and_then(|pid| std::fs::read(format!("/proc/{pid}/exe")).ok());
+    running.is_some() && running != std::fs::read(binaries.quorumd()).ok()
 }
 
 /// Starts the nodes that are not running. If one does not start, the others are still started; whether they are enough

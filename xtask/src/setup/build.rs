@@ -16,13 +16,12 @@ pub const DEFAULT_FEATURE: PgMajor = PgMajor::V15;
 /// The environment variable that tells pgrx whose headers to read.
 const PG_CONFIG_VARIABLE: &str = "PGRX_PG_CONFIG_PATH";
 pub(super) const PROGRAMS: [&str; 2] = ["quorumd", "quorumctl"];
-pub(super) const PRODUCT: [&str; 3] = [
+pub(super) const PRODUCT: [&str; 4] = [
     "--package=storage-service",
     "--package=quorumctl",
     "--package=pg_quorum",
+    "--package=workspace-hack",
 ];
-/// Any one test brings in the features of all dev-dependencies.
-const WITH_TESTS: [&str; 2] = ["--workspace", "--test=harness"];
 
 /// Returns a cargo command that runs in the workspace.
 pub fn cargo(arguments: &[&str]) -> Command {
@@ -51,33 +50,10 @@ pub fn cargo(arguments: &[&str]) -> Command {
 /// # Errors
 /// The build fails.
 pub fn build(binaries: &Binaries) -> Result<()> {
-    build_selection(binaries, &PRODUCT)
-}
-
-/// Like [`build`], with the features that dependencies have in tests. Otherwise, tests and benchmarks would build most crates twice.
-pub(super) fn build_with_tests(binaries: &Binaries) -> Result<()> {
-    build_selection(binaries, &WITH_TESTS)
-}
-
-/// Builds a benchmark's driver, a program in the tests' crate, and returns its path.
-///
-/// # Errors
-/// The build fails.
-pub fn build_driver(name: &str) -> Result<PathBuf> {
-    let mut command = cargo_build(&WITH_TESTS, &[name]);
-    command.args([
-        "--release",
-        "--config=profile.release.package.pg-quorum-tests.opt-level=3",
-    ]);
-    capture(&mut command)?;
-    Ok(target_directory().join("release").join(name))
-}
-
-fn build_selection(binaries: &Binaries, selection: &[&str]) -> Result<()> {
     if is_profile_guided() {
         return pgo::build(binaries);
     }
-    let mut command = cargo_build(selection, &PROGRAMS);
+    let mut command = cargo_build(&PRODUCT, &PROGRAMS);
     command.arg("--release");
     let library = KeptLibrary::of(binaries)?;
     if library.is_current() {
@@ -90,6 +66,20 @@ fn build_selection(binaries: &Binaries, selection: &[&str]) -> Result<()> {
     forget_old_headers(&library, &["--release"])?;
     select_library(&mut command, binaries);
     library.build_with(&mut command)
+}
+
+/// Builds a benchmark's driver, a program in the tests' crate, and returns its path.
+///
+/// # Errors
+/// The build fails.
+pub fn build_driver(name: &str) -> Result<PathBuf> {
+    let mut command = cargo_build(&["--workspace", "--features=pg-quorum-tests/bench"], &[name]);
+    command.args([
+        "--release",
+        "--config=profile.release.package.pg-quorum-tests.opt-level=3",
+    ]);
+    capture(&mut command)?;
+    Ok(target_directory().join("release").join(name))
 }
 
 /// Returns a `cargo build` that reports its files as JSON.
@@ -121,4 +111,41 @@ pub(super) fn forget_old_headers(library: &KeptLibrary, profile: &[&str]) -> Res
         run(cargo(&["clean", "--package=pgrx-pg-sys"]).args(profile))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// Returns each package of a build with its features.
+    fn packages(selection: &[&str], edges: &str) -> BTreeSet<String> {
+        let mut tree = cargo(&[
+            "tree",
+            "--locked",
+            "--prefix=none",
+            "--format={p} {f}",
+            "--edges",
+            edges,
+        ]);
+        let lines = capture(tree.args(selection)).unwrap();
+        lines
+            .lines()
+            .map(|line| line.trim_end_matches(" (*)").to_owned())
+            .collect()
+    }
+
+    #[test]
+    fn no_dependency_is_compiled_again_for_the_tests() {
+        let of_tests = packages(&["--workspace"], "normal,dev,no-proc-macro");
+        for selection in [&["--package=xtask"][..], &PRODUCT] {
+            let own = packages(selection, "normal,no-proc-macro");
+            let differing = Vec::from_iter(own.difference(&of_tests));
+            assert!(
+                differing.is_empty(),
+                "add the features that these have in tests to crates/workspace-hack: {differing:#?}"
+            );
+        }
+    }
 }

@@ -8,10 +8,13 @@ mod kept_library;
 mod packages;
 mod pgo;
 mod postgres_source;
+mod release;
 mod repository;
 mod seaweedfs;
 mod stock_output;
 mod unpacked;
+
+use std::sync::Mutex;
 
 use anyhow::Result;
 use deployment::{Binaries, distribution_major};
@@ -22,6 +25,7 @@ pub use extension::{install_extension, sql_files};
 pub use extension_packages::install_extension_packages;
 pub use packages::{install_packages, install_tools};
 pub use postgres_source::prepare_postgres_source;
+pub use release::install_release;
 pub use repository::source_entries;
 pub use seaweedfs::install_seaweedfs;
 
@@ -46,13 +50,19 @@ pub fn prepare_workspace() -> Result<()> {
 }
 
 /// Prepares this version for tests and benchmarks: installs the server, builds the programs and the extension, and
-/// installs the extension.
+/// installs the extension. A process does this once for each version.
 ///
 /// # Errors
 /// The failure of any of these steps.
 pub fn prepare_postgres(major: PgMajor) -> Result<Binaries> {
+    static PREPARED: Mutex<Vec<PgMajor>> = Mutex::new(Vec::new());
+    let mut prepared = PREPARED.lock().expect("no preparation has panicked");
+    if prepared.contains(&major) {
+        return Ok(Binaries::of(major));
+    }
     let binaries = install_postgres(major)?;
-    build::build_with_tests(&binaries)?;
+    build::build(&binaries)?;
     install_extension(&binaries)?;
+    prepared.push(major);
     Ok(binaries)
 }

@@ -15,8 +15,8 @@ use crate::report;
 
 /// The build's other packages. Bindings are generated from PostgreSQL's headers with libclang, and the server's source
 /// package, which has its regression tests, is unpacked with `dpkg-source`. Tests make network partitions with `ip`,
-/// and disks that fail with `mkfs.ext4` and `mount`.
-const BUILD_PACKAGES: [&str; 8] = [
+/// and disks that fail with `mkfs.ext4` and `mount`. They run below `tini`, and unpack fixtures with `xz`.
+const BUILD_PACKAGES: [&str; 10] = [
     "build-essential",
     "clang",
     "dpkg-dev",
@@ -25,6 +25,8 @@ const BUILD_PACKAGES: [&str; 8] = [
     "libclang-dev",
     "mount",
     "pkg-config",
+    "tini",
+    "xz-utils",
 ];
 /// Debian creates a cluster on port 5432 when the server package is installed, unless a file in this directory prevents
 /// it.

@@ -1,18 +1,18 @@
 //! Running suites side by side, so that the processors work while tests wait for leases and timeouts.
 //!
 //! ```text
-//!  first lane    suites that keep a processor busy ──────────────────────▶ later suites
-//!  second lane   suites that mostly wait ──▶ until another lane is done ─▶ later suites
-//!  background    builds for the later suites, clippy, redo, sim
+//!  builds ──▶ checks ─┬─▶ lanes        each takes the next suite, the longest ones first
+//!                     └─▶ background   simulations, with the CPU time that is left
 //! ```
 
-use std::sync::{Mutex, mpsc};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use anyhow::Result;
-use types::PgMajor;
 
-use super::suites::{Executables, Lane, Suite};
+use super::length::Length;
+use super::suites::{Executables, Stage, Suite};
 use super::tally::Tally;
 use crate::report;
 
@@ -20,61 +20,74 @@ use crate::report;
 const NICE: i32 = 19;
 /// Where each lane's ports begin.
 const PORT_BASES: [u16; 3] = [17600, 18000, 18400];
+const BACKGROUND_PORT_BASE: u16 = 18800;
+/// At full length, suites wait less, and have tighter time limits.
+const LANES_AT_FULL_LENGTH: usize = 2;
+/// These suites start first, so that none of them runs alone in the end.
+const LONGEST: [&str; 8] = [
+    "regress",
+    "corners",
+    "failovers",
+    "archive",
+    "unit",
+    "machine",
+    "redo",
+    "warm",
+];
 
 struct Runner {
     executables: Executables,
-    full: bool,
+    length: Length,
     /// Whether output is printed as it comes. Otherwise, each suite's output is printed when it ends.
     is_alone: bool,
     tally: Mutex<Tally>,
 }
 
-/// Runs the suites. Those for other versions than `major` run later.
+/// Runs the suites.
 ///
 /// # Errors
 /// The system suites cannot be built.
-pub fn run(suites: &[Suite], major: PgMajor, full: bool) -> Result<Tally> {
+pub fn run(suites: &[Suite], length: Length) -> Result<Tally> {
     let runner = &Runner {
         executables: Executables::build(suites)?,
-        full,
+        length,
         is_alone: suites.len() == 1,
         tally: Mutex::default(),
     };
-    let prepared = |lane| {
-        suites
-            .iter()
-            .filter(move |suite| suite.lane(major) == lane && runner.prepare(suite))
+    let prepared = |stage| {
+        Vec::from_iter(
+            suites
+                .iter()
+                .filter(|suite| suite.stage() == stage && runner.prepare(suite)),
+        )
     };
-    let [busy, waiting] = [Lane::Busy, Lane::Waiting].map(|lane| prepared(lane).collect::<Vec<_>>());
-    let (ready, later) = mpsc::channel();
-    let later = &Mutex::new(later);
-    let later = move || std::iter::from_fn(move || later.lock().ok()?.recv().ok());
-    let (done, another_is_done) = mpsc::channel();
-    let done = &done;
+    let [checks, mut queue, background] = [Stage::Checks, Stage::Lanes, Stage::Background].map(prepared);
+    checks
+        .iter()
+        .for_each(|suite| runner.run(suite, BACKGROUND_PORT_BASE));
+    queue.sort_by_key(|suite| {
+        LONGEST
+            .iter()
+            .position(|name| *name == suite.name())
+            .unwrap_or(usize::MAX)
+    });
+    let taken = AtomicUsize::new(0);
+    let next = || queue.get(taken.fetch_add(1, Ordering::Relaxed));
+    let lanes = if length == Length::Full {
+        LANES_AT_FULL_LENGTH
+    } else {
+        PORT_BASES.len()
+    };
     std::thread::scope(|scope| {
-        scope.spawn(move || {
-            busy.into_iter()
-                .for_each(|suite| runner.run(suite, PORT_BASES[0]));
-            // The second lane may have ended.
-            let _ = done.send(());
-            later().for_each(|suite| runner.run(suite, PORT_BASES[0]));
-        });
-        scope.spawn(move || {
-            waiting
-                .into_iter()
-                .for_each(|suite| runner.run(suite, PORT_BASES[1]));
-            // Two busy suites beside the builds would come close to their time limits.
-            another_is_done.recv().expect("the sender outlives the lanes");
-            later().for_each(|suite| runner.run(suite, PORT_BASES[1]));
-        });
+        for port_base in PORT_BASES.into_iter().take(lanes) {
+            scope.spawn(move || std::iter::from_fn(next).for_each(|suite| runner.run(suite, port_base)));
+        }
         scope.spawn(move || {
             // Linux accepts a thread ID in place of a process ID here. Without the lower priority the suites work as well.
             let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
-            prepared(Lane::Later)
-                .for_each(|suite| ready.send(suite).expect("the receiver outlives the lanes"));
-            drop(ready);
-            prepared(Lane::Background).for_each(|suite| runner.run(suite, PORT_BASES[2]));
-            let _ = done.send(());
+            background
+                .iter()
+                .for_each(|suite| runner.run(suite, BACKGROUND_PORT_BASE));
         });
     });
     Ok(std::mem::take(
@@ -96,7 +109,7 @@ impl Runner {
         let (begin, mut output) = (Instant::now(), String::new());
         let outcome = suite.run(
             &self.executables,
-            self.full,
+            self.length,
             port_base,
             &mut |line| match self.is_alone {
                 true => println!("{line}"),

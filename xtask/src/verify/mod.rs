@@ -1,6 +1,7 @@
 //! `cargo xtask test`: the checks, the unit tests, and the whole-system suites.
 
 mod lanes;
+mod length;
 mod suites;
 mod tally;
 
@@ -11,19 +12,22 @@ use clap::Args;
 use deployment::Binaries;
 use types::PgMajor;
 
+use self::length::Length;
 use self::suites::{Seeds, Suite};
 use crate::setup;
 
 #[derive(Args)]
 pub struct TestOptions {
-    /// Run only these suites [default: all but `extensions`]: fmt, clippy, deny, unit, or a system suite, a file in
-    /// tests/tests. `model` and `sim_protocol` are parts of `unit`, and print their figures when they are named.
+    /// Run every test of these suites: fmt, clippy, deny, unit, or a system suite, a file in tests/tests. `model` and
+    /// `sim_protocol` are parts of `unit`, and print their figures when they are named [default: a short form of all but
+    /// `extensions`, `packages`, `upgrade` and `versions`].
     suites: Vec<String>,
-    /// Run the system suites at full length: every round, every subset.
+    /// Run the system suites at full length: every round, every subset. If no suite is named, also run `packages` and
+    /// `versions`.
     #[arg(long)]
     full: bool,
-    /// Run the system suites on this major version of PostgreSQL only: 15, 17 or 18 [default: the distribution's; if no
-    /// suite is named, also a share on the others, or everything with --full].
+    /// Run the system suites on this major version of PostgreSQL only: 15, 17 or 18 [default: the distribution's; all
+    /// three with --full if no suite is named].
     #[arg(long, value_name = "VERSION")]
     postgres: Option<PgMajor>,
     #[command(flatten)]
@@ -46,23 +50,25 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let mut chosen = choose(all, &options.suites)?;
+    let length = match (options.full, options.suites.is_empty()) {
+        (true, _) => Length::Full,
+        (false, true) => Length::Short,
+        (false, false) => Length::Normal,
+    };
+    let mut chosen = choose(all, &options.suites, length)?;
     if options.seeds != Seeds::default()
         && (options.suites.is_empty() || !chosen.iter().any(Suite::takes_seeds))
     {
         bail!("cannot use --seeds or --seed without the suite sim or sim_protocol");
     }
-    if options.suites.is_empty() && options.postgres.is_none() {
+    if options.full && options.suites.is_empty() && options.postgres.is_none() {
         let others = PgMajor::ALL.into_iter().filter(|other| *other != major);
-        let repeated = others.flat_map(|other| {
-            chosen
-                .iter()
-                .filter_map(move |suite| suite.repeated_on(other, options.full))
-        });
+        let repeated =
+            others.flat_map(|other| chosen.iter().filter_map(move |suite| suite.repeated_on(other)));
         chosen = repeated.chain(chosen.clone()).collect();
     }
     setup::prepare_workspace()?;
-    let tally = lanes::run(&chosen, major, options.full)?;
+    let tally = lanes::run(&chosen, length)?;
     // Printed last, so that the end of the output is enough to find them.
     for reason in &tally.reasons {
         println!("{reason}");
@@ -78,9 +84,9 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
     })
 }
 
-fn choose(all: Vec<Suite>, names: &[String]) -> Result<Vec<Suite>> {
+fn choose(all: Vec<Suite>, names: &[String], length: Length) -> Result<Vec<Suite>> {
     if names.is_empty() {
-        return Ok(all.into_iter().filter(Suite::is_usual).collect());
+        return Ok(all.into_iter().filter(|suite| suite.is_usual(length)).collect());
     }
     if let Some(unknown) = names
         .iter()

@@ -8,9 +8,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use deployment::{Binaries, capture, workspace_root};
+use deployment::{Binaries, Release, capture, workspace_root};
 use types::PgMajor;
 
+use super::length::Length;
 use super::tally::{Tally, TestOutput};
 use crate::setup::cargo;
 use crate::{package, report, setup};
@@ -69,7 +70,6 @@ pub enum Suite {
     System {
         name: String,
         major: PgMajor,
-        is_share: bool,
         /// `None` unless it is the simulation of nodes.
         seeds: Option<Seeds>,
     },
@@ -77,41 +77,26 @@ pub enum Suite {
 
 /// When a suite runs: see `lanes`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Lane {
-    Busy,
-    Waiting,
-    /// It needs further builds.
-    Later,
+pub enum Stage {
+    Checks,
+    Lanes,
     /// It tests no time limits, and so may take as long as it likes.
     Background,
 }
 
-/// The system suites' programs. They run without cargo, which would wait for builds in the background.
+/// The system suites' programs. They run without cargo, which would wait for other builds.
 pub struct Executables(BTreeMap<String, PathBuf>);
 
 /// The system suite whose machines are simulated.
 const SIMULATION: &str = "sim";
 /// System suites that need neither `quorumd` nor the extension.
 const SELF_CONTAINED: [&str; 2] = ["redo", SIMULATION];
-/// System suites that run only when they are named, because they install packages that nothing else needs.
-const ON_REQUEST: [&str; 1] = ["extensions"];
-/// System suites that spend most of their time waiting for leases and timeouts.
-const MOSTLY_WAITING: [&str; 10] = [
-    "archive",
-    "failovers",
-    "node_faults",
-    "ownership",
-    "quorum_loss",
-    "recovery",
-    "refusals",
-    "replicas",
-    "slots",
-    "tls",
-];
-/// System suites that use all major versions.
+/// System suites that run only when they are named, because they install or build what nothing else needs.
+const ON_REQUEST: [&str; 2] = ["extensions", "upgrade"];
+/// System suites that use all major versions. A short run leaves them out.
 const OF_ALL_VERSIONS: [&str; 2] = ["packages", "versions"];
-/// The system suites that also run on the major versions that are not the distribution's.
-const SHARE: [&str; 6] = ["burn", "majors", "redo", "regress", "replicas", "wal"];
+/// System suites that always run on the major version of the earlier releases' data.
+const OF_RELEASES: [&str; 2] = ["releases", "upgrade"];
 /// System suites that run PostgreSQL's own regression tests.
 const NEED_POSTGRES_SOURCE: [&str; 4] = ["extensions", "recovery", "redo", "regress"];
 
@@ -134,6 +119,7 @@ pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
                 "--release",
                 "--workspace",
                 "--all-targets",
+                "--features=pg-quorum-tests/bench",
                 "--",
                 "-D",
                 "warnings",
@@ -156,9 +142,12 @@ pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
     names.sort();
     suites.extend(names.into_iter().map(|name| Suite::System {
         seeds: (name == SIMULATION).then_some(seeds),
+        major: if OF_RELEASES.contains(&name.as_str()) {
+            Release::MAJOR
+        } else {
+            major
+        },
         name,
-        major,
-        is_share: false,
     }));
     Ok(suites)
 }
@@ -182,46 +171,30 @@ impl Suite {
     }
 
     /// Whether the suite runs when none is named.
-    pub fn is_usual(&self) -> bool {
-        !matches!(self, Suite::Model | Suite::ProtocolSimulation(_)) && !ON_REQUEST.contains(&self.name())
+    pub fn is_usual(&self, length: Length) -> bool {
+        !matches!(self, Suite::Model | Suite::ProtocolSimulation(_))
+            && !ON_REQUEST.contains(&self.name())
+            && (length == Length::Full || !OF_ALL_VERSIONS.contains(&self.name()))
     }
 
     /// Returns the suite for a further major version, if it runs there.
-    pub fn repeated_on(&self, major: PgMajor, full: bool) -> Option<Suite> {
-        let Suite::System {
-            name, seeds: None, ..
-        } = self
-        else {
-            return None;
-        };
-        let runs = if full {
-            !OF_ALL_VERSIONS.contains(&self.name())
-        } else {
-            SHARE.contains(&self.name())
-        };
-        runs.then(|| Suite::System {
-            name: name.clone(),
+    pub fn repeated_on(&self, major: PgMajor) -> Option<Suite> {
+        let name = self.name();
+        let depends_on_version = matches!(self, Suite::System { seeds: None, .. })
+            && !OF_ALL_VERSIONS.contains(&name)
+            && !OF_RELEASES.contains(&name);
+        depends_on_version.then(|| Suite::System {
+            name: name.to_owned(),
             major,
-            is_share: !full,
             seeds: None,
         })
     }
 
-    /// Returns the suite's lane in a run that begins with version `first`.
-    pub fn lane(&self, first: PgMajor) -> Lane {
-        let name = &self.name();
+    pub fn stage(&self) -> Stage {
         match self {
-            Suite::Unit => Lane::Later,
-            Suite::System { major, .. } if !SELF_CONTAINED.contains(name) => {
-                if *major != first || OF_ALL_VERSIONS.contains(name) {
-                    Lane::Later
-                } else if MOSTLY_WAITING.contains(name) {
-                    Lane::Waiting
-                } else {
-                    Lane::Busy
-                }
-            }
-            _ => Lane::Background,
+            Suite::Check { .. } | Suite::Optional { .. } => Stage::Checks,
+            Suite::Unit | Suite::System { seeds: None, .. } => Stage::Lanes,
+            Suite::Model | Suite::ProtocolSimulation(_) | Suite::System { .. } => Stage::Background,
         }
     }
 
@@ -245,6 +218,12 @@ impl Suite {
             "archive" => setup::install_seaweedfs().map(drop),
             "extensions" => setup::install_extension_packages(|_| true),
             "packages" => package::prepare_test(),
+            "upgrade" => {
+                setup::install_tools(&["git"])?;
+                Release::ALL
+                    .into_iter()
+                    .try_for_each(|release| setup::install_release(release, &Binaries::of(major)))
+            }
             "versions" => PgMajor::ALL
                 .into_iter()
                 .try_for_each(|major| setup::prepare_postgres(major).map(drop)),
@@ -259,7 +238,7 @@ impl Suite {
     pub fn run(
         &self,
         executables: &Executables,
-        full: bool,
+        length: Length,
         port_base: u16,
         print: &mut dyn FnMut(&str),
     ) -> Result<Tally> {
@@ -283,38 +262,27 @@ impl Suite {
                 Ok(Tally::default())
             }
             Suite::Unit => count_tests("unit", &mut unit_tests(), print),
-            Suite::Model => count_tests(self.name(), &mut protocol_test("model", full), print),
+            Suite::Model => count_tests(self.name(), &mut protocol_test("model", length), print),
             Suite::ProtocolSimulation(seeds) => {
-                let mut command = protocol_test("simulation", full);
+                let mut command = protocol_test("simulation", length);
                 seeds.pass_to(&mut command);
                 // The simulation of succession takes several times as long for each seed.
                 command.args(seeds.seeds.map(|_| "--skip=succession::"));
                 count_tests(self.name(), &mut command, print)
             }
-            Suite::System {
-                name,
-                major,
-                is_share,
-                seeds,
-            } => {
-                let mut command =
-                    Command::new(executables.0.get(name).context("cargo has built no such test")?);
+            Suite::System { name, major, seeds } => {
+                // A killed server cannot start again until it is reaped, which process 1 of a container may take seconds to do.
+                let mut command = Command::new("tini");
                 command
+                    .args(["-s", "--"])
+                    .arg(executables.0.get(name).context("cargo has built no such test")?)
                     .current_dir(workspace_root().join("tests"))
                     .args(["--test-threads=1", "--nocapture"]);
                 command.env("PG_QUORUM_TEST_PORT_BASE", port_base.to_string());
                 command.env(Binaries::MAJOR_VARIABLE, major.to_string());
-                if full {
-                    command.env("PG_QUORUM_TEST_FULL", "1");
-                }
+                length.pass_to(name, &mut command);
                 if let Some(seeds) = seeds {
                     seeds.pass_to(&mut command);
-                }
-                if *is_share {
-                    command.env("PG_QUORUM_TEST_SHARE", "1");
-                    command
-                        .args((name == "regress").then_some("--skip=postgresqls_own_tests_pass"))
-                        .arg("--exact");
                 }
                 count_tests(name, &mut command, print)
             }
@@ -346,7 +314,7 @@ impl Executables {
         }
         report::step("Building the system suites");
         // A single package has other features than the workspace, and its dependencies would be built again.
-        let mut command = cargo(&[
+        let mut command = cargo_for_tests(&[
             "build",
             "--release",
             "--workspace",
@@ -368,22 +336,22 @@ impl Executables {
 }
 
 fn unit_tests() -> Command {
-    let mut command = cargo(&["test", "--release", "--no-fail-fast", "--workspace"]);
+    let mut command = cargo_for_tests(&["test", "--release", "--no-fail-fast", "--workspace"]);
     command.arg("--exclude=pg-quorum-tests");
-    command.env(
-        "RUSTC_WRAPPER",
-        workspace_root().join("xtask/rustc-for-unit-tests"),
-    );
+    command
+}
+
+fn cargo_for_tests(arguments: &[&str]) -> Command {
+    let mut command = cargo(arguments);
+    command.env("RUSTC_WRAPPER", workspace_root().join("xtask/rustc-for-tests"));
     command
 }
 
 /// A cargo command for one test of `crates/quorum`, which builds quickly without the rest of the workspace.
-fn protocol_test(name: &str, full: bool) -> Command {
+fn protocol_test(name: &str, length: Length) -> Command {
     let mut command = cargo(&["test", "--release", "--package", "quorum", "--test", name]);
     command.args(["--", "--test-threads=1", "--nocapture"]);
-    if full {
-        command.env("PG_QUORUM_TEST_FULL", "1");
-    }
+    length.pass_to(name, &mut command);
     command
 }
 

@@ -1,0 +1,66 @@
+//! The three lengths of a run, and what the short one leaves out.
+
+use std::process::Command;
+
+/// How much of a suite runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Length {
+    /// For a run of all suites: every kind of fault, without [`LONG_TESTS`].
+    Short,
+    /// For suites that are named: every test.
+    Normal,
+    /// Every test, with every round and every subset.
+    Full,
+}
+
+/// Tests that take much CPU time, by suite. The comments name what a short run has of the same kind.
+const LONG_TESTS: [(&str, &str); 7] = [
+    // PostgreSQL's tests with a tiny cache.
+    ("regress", "postgresqls_own_tests_pass"),
+    ("cache", "dropping_all_the_time_changes_nothing"),
+    // The other tests of full disks in both suites.
+    (
+        "corners",
+        "full_disk::the_cache_gives_way_to_log_and_temporary_files",
+    ),
+    (
+        "machine",
+        "lost_writes::a_server_starts_on_a_disk_that_its_cache_has_filled",
+    ),
+    // The wraparound at four billion.
+    (
+        "corners",
+        "wraparound::transaction_numbers_pass_two_billion_on_an_imported_cluster",
+    ),
+    // The suite `chaos`.
+    (
+        "healing",
+        "all_six_nodes_are_replaced_under_load_with_a_replica_and_a_slot",
+    ),
+    // Fast stops after bulk loads, and without a quorum.
+    (
+        "shutdown",
+        "a_fast_stop_while_the_writing_of_wal_is_held_back_ends",
+    ),
+];
+/// The number of seeds of the suite `sim` in a short run.
+const SHORT_SEEDS: &str = "200";
+
+impl Length {
+    /// Passes the length to a suite's test program.
+    pub fn pass_to(self, suite: &str, test: &mut Command) {
+        match self {
+            Length::Short => {
+                let long = LONG_TESTS.iter().filter(|(of, _)| *of == suite);
+                test.args(long.map(|(_, name)| format!("--skip={name}")))
+                    .arg("--exact")
+                    .env("PG_QUORUM_TEST_SHARE", "1")
+                    .env("PG_QUORUM_TEST_SEEDS", SHORT_SEEDS);
+            }
+            Length::Normal => {}
+            Length::Full => {
+                test.env("PG_QUORUM_TEST_FULL", "1");
+            }
+        }
+    }
+}
