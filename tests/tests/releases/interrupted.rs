@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use deployment::{NodeProcess, Release, ShutdownMode, capture};
+use deployment::{NodeProcess, Release};
 use pg_quorum_tests::cluster::Cluster;
 use pg_quorum_tests::members::stop_and_compare_pages;
 use pg_quorum_tests::{c_library, is_full, wait_for};
@@ -85,7 +85,7 @@ fn is_node_killed(cluster: &Cluster, node: &NodeProcess, library: &Path, at: usi
     !is_open()
 }
 
-/// Starts the server, and stops it again unless its attach is killed.
+/// Starts the server, and ends it again.
 fn is_attach_killed(cluster: &Cluster, library: &Path, at: usize) -> bool {
     let server = &cluster.server;
     server.wait_for_former_postmaster();
@@ -96,11 +96,15 @@ fn is_attach_killed(cluster: &Cluster, library: &Path, at: usize) -> bool {
         .arg(&server.pgdata)
         .arg("--log")
         .arg(&server.log);
-    if capture(kill_at(&mut start, library, &server.pgdata.join("pg_quorum"), at)).is_ok() {
-        server.stop(ShutdownMode::Immediate).unwrap();
+    // The exit status says little: the server's other processes are killed as well, at any time after the attach.
+    kill_at(&mut start, library, &server.pgdata.join("pg_quorum"), at)
+        .output()
+        .unwrap();
+    server.kill_everything().unwrap();
+    let log = cluster.server_log().split_off(logged_before);
+    if log.contains("attached to volume") {
         return false;
     }
-    let log = cluster.server_log().split_off(logged_before);
     // A postmaster that is killed itself logs nothing.
     assert!(log.contains("signal 9") || !log.contains("FATAL"), "{log}");
     true
