@@ -7,6 +7,7 @@ use deployment::{Server, Settings, ShutdownMode, Signal, capture, kill};
 use pg_quorum_tests::checks::{assert_same_dump, check_amcheck, dump};
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::ledger::Ledger;
+use pg_quorum_tests::members::wait_until_healed;
 use pg_quorum_tests::{sql, wait_for};
 use postgres::Client;
 
@@ -342,4 +343,30 @@ fn what_cannot_be_exported_leaves_nothing_behind() {
     assert!(said.contains("does not have the file"), "{said}");
     assert!(!file.exists());
     assert_eq!(sql::value(&mut cluster.connect(), "SELECT 1"), "1");
+}
+
+/// The writer dies before it has reported the last commit as durable, and only one of the three survivors has that commit.
+#[test]
+fn an_export_has_the_last_commit_after_the_loss_of_the_writer_a_zone_and_one_more_node() {
+    for zone in 0..3 {
+        let mut cluster = Cluster::start("export-survivors");
+        let node = |offset: usize| (2 * zone + offset) % 6;
+        let mut client = cluster.connect();
+        sql::execute(&mut client, "CREATE EXTENSION pg_quorum; CREATE TABLE a (n int)");
+        wait_until_healed(&cluster.server, &[]);
+        let link_worker = cluster.link_worker();
+        (4..6).for_each(|offset| cluster.kill_node(node(offset)));
+        (1..=20).for_each(|n| sql::execute(&mut client, &format!("INSERT INTO a VALUES ({n})")));
+        kill(link_worker, Signal::STOP);
+        cluster.burn_compute();
+        (0..3).for_each(|offset| cluster.kill_node(node(offset)));
+        (4..6).for_each(|offset| cluster.start_node(node(offset)));
+
+        let (copy, _) = export(&cluster, "copy", cluster.server.port, &[]);
+        copy.start().unwrap_or_else(|error| panic!("{error:#}"));
+        assert_eq!(
+            sql::value(&mut sql::connect(&copy.uri()), "SELECT count(*) FROM a"),
+            "20"
+        );
+    }
 }

@@ -24,8 +24,8 @@ pub struct Export {
     /// The new directory, which must be empty or not exist yet
     #[arg(short = 'D', long = "pgdata", value_name = "DIR")]
     pgdata: PathBuf,
-    /// Export the volume as of this LSN, which must be the end of a record that the nodes still keep [default: the
-    /// durable end of the log]
+    /// Export the volume as of this LSN, which must be the end of a record that the nodes still keep [default: all
+    /// that may have been acknowledged]
     #[arg(long)]
     lsn: Option<Lsn>,
     /// Create a standby for stock PostgreSQL, which has its own copy of the data, follows the volume, and accepts

@@ -14,6 +14,7 @@
 //! The export does not take the volume, so its writer continues. Transactions in progress at the LSN are aborted, as
 //! after a crash.
 
+mod read_point;
 mod standby;
 
 use std::collections::BTreeMap;
@@ -28,8 +29,8 @@ use types::{BLOCK_SIZE, ForkNumber, Lsn, RelFork, VolumeId};
 use wal::WalBuilder;
 
 use client::{
-    Attachment, ClientConfig, ConfigError, HeldReadPoint, ImageEvent, ObserveError, PageContent, PageError,
-    PageReader, PageRequest, StateError, Transport, compute_image, observe_volume, read_wal,
+    Attachment, ClientConfig, ConfigError, ImageEvent, ObserveError, PageContent, PageError, PageReader,
+    PageRequest, StateError, Transport, compute_image, read_wal,
 };
 use pgdata::{
     self, AuthMethod, BLOCKS_PER_FILE, Builder, Built, Failure, Files, Keep, Layout, NewDirectoryError,
@@ -41,8 +42,6 @@ const PAGES_PER_REQUEST: u32 = 256;
 const _: () = assert!(BLOCKS_PER_FILE.is_multiple_of(PAGES_PER_REQUEST));
 /// The most requests for pages that are in flight at the same time.
 const REQUESTS_IN_FLIGHT: usize = 8;
-/// How many times to try to hold the end of a volume while its writer keeps writing.
-const HOLD_ATTEMPTS: u32 = 5;
 /// How long to wait for each request, because the segments have all of their pages to build.
 const PAGE_PATIENCE: Duration = Duration::from_secs(120);
 
@@ -51,7 +50,7 @@ const PAGE_PATIENCE: Duration = Duration::from_secs(120);
 pub struct ExportRequest {
     /// A directory that is empty or does not exist yet.
     pub pgdata: PathBuf,
-    /// The end of a record that the nodes still keep. `None` for the volume's durable end.
+    /// The end of a record that the nodes still keep. `None` for all that may have been acknowledged.
     pub lsn: Option<Lsn>,
     /// The directory for tablespaces, with a subdirectory for each. It must be empty or not exist yet. `None` to put
     /// them into `pg_tblspc` itself.
@@ -162,7 +161,7 @@ pub async fn export_volume(
     request: &ExportRequest,
     progress: &dyn Fn(ExportProgress),
 ) -> Result<Exported, ExportError> {
-    let (attachment, held) = hold_read_point(config, request.lsn).await?;
+    let (attachment, held) = read_point::hold(config, request).await?;
     let lsn = attachment.vdl;
     let place = tablespace_place(request)?;
     let mut directory = OrdinaryDirectory::begin(&request.pgdata)?;
@@ -209,31 +208,6 @@ pub async fn export_volume(
         bytes,
         incomplete,
     })
-}
-
-/// Returns a view of the volume whose VDL is the LSN to export, and holds that LSN at the nodes.
-async fn hold_read_point(
-    config: &ClientConfig,
-    wanted: Option<Lsn>,
-) -> Result<(Attachment, HeldReadPoint), ObserveError> {
-    let mut attempt = 1;
-    loop {
-        let mut attachment = observe_volume(config).await?;
-        attachment.vdl = match wanted {
-            Some(lsn) if lsn > attachment.vdl => {
-                let failures = vec![format!("the volume ends at {}", attachment.vdl)];
-                return Err(ObserveError::NotHeld { lsn, failures });
-            }
-            Some(lsn) => lsn,
-            None => attachment.vdl,
-        };
-        match HeldReadPoint::hold(&attachment, attachment.vdl, &config.transport).await {
-            // The nodes may have moved on in the meantime.
-            Err(ObserveError::NotHeld { .. }) if wanted.is_none() && attempt < HOLD_ATTEMPTS => attempt += 1,
-            Err(error) => return Err(error),
-            Ok(held) => return Ok((attachment, held)),
-        }
-    }
 }
 
 fn tablespace_place(request: &ExportRequest) -> Result<TablespacePlace, ExportError> {
