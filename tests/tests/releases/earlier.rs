@@ -5,6 +5,7 @@ use std::fs;
 use deployment::{Release, capture};
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::members::{member_on, stop_and_compare_pages, wait_until_healed};
+use pg_quorum_tests::sample::TABLESPACE;
 use pg_quorum_tests::sql;
 
 use crate::fixture::unpack;
@@ -26,6 +27,29 @@ fn nodes_and_data_directories_open_whole_and_heal() {
         cluster.wipe_node(0);
         wait_until_healed(&cluster.server, &[gone]);
         assert!(stop_and_compare_pages(&cluster) > 2000);
+    }
+}
+
+#[test]
+fn a_migration_waits_for_a_missing_tablespace_unless_it_is_given_up() {
+    for comes_back in [true, false] {
+        let (mut cluster, sample) = unpack(Release::FIRST);
+        (0..6).for_each(|node| cluster.start_node(node));
+        let pgdata = &cluster.server.pgdata;
+        let (location, unmounted) = (pgdata.join(TABLESPACE), cluster.layout.root.join("unmounted"));
+        fs::rename(&location, &unmounted).unwrap();
+        let said = cluster.refused_start();
+        assert!(said.contains("Mount its disk"), "{said}");
+        if comes_back {
+            fs::rename(unmounted, location).unwrap();
+        } else {
+            fs::remove_file(pgdata.join("pg_quorum/whole_since_boot")).unwrap();
+        }
+        cluster.start_server();
+        sample.check_volume(&cluster);
+        if comes_back {
+            sample.check_unlogged(&cluster);
+        }
     }
 }
 

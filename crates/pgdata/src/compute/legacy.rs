@@ -48,14 +48,25 @@ impl<'a> LegacyDirectory<'a> {
     /// because it could have dropped a tablespace whose location is another cluster's by now.
     ///
     /// # Errors
-    /// If a mark cannot be written.
+    /// If a mark cannot be written, or a tablespace is missing. Its files would have no mark when they are back.
     pub fn mark_tablespaces(&self, volume: VolumeId) -> Result<()> {
         for link in read_directory(&self.layout.join("pg_tblspc"))? {
             let version_directory = link.path().join(self.layout.version_directory());
-            if let Ok(location) = fs::read_link(link.path())
-                && version_directory.is_dir()
-            {
+            let Ok(location) = fs::read_link(link.path()) else {
+                continue;
+            };
+            if version_directory.is_dir() {
                 mark_tablespace(&self.layout.join(""), &location, &version_directory, volume)?;
+            } else if self.file(NOTE).exists() {
+                let problem = format!(
+                    "the files of the tablespace in \"{}\" are missing",
+                    location.display()
+                );
+                return Err(Failure::new(problem).hint(format!(
+                    "Mount its disk and start again. If the disk is lost, remove \"{}\": the volume has everything but the \
+                     content of unlogged tables.",
+                    self.file(NOTE).display()
+                )));
             }
         }
         Ok(())
