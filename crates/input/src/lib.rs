@@ -1,0 +1,13 @@
+//! Reads values and files as people type them. Flags, configuration files and credentials all pass through here, so that a spelling
+//! means the same everywhere.
+
+mod quantity;
+mod text;
+
+pub use quantity::{Days, Milliseconds, Period, Seconds, Size};
+pub use text::read_text;
+
+/// A value that cannot be read. The message says what was expected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Invalid(String);
