@@ -10,12 +10,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "slots",
         "state",
         "succession",
+        "values",
     ]
     .map(|name| format!("pg_quorum/v1/{name}.proto"));
     let descriptors = protox::compile(&files, ["proto"])?;
     // Payloads stay reference-counted slices of the receive buffer.
     tonic_prost_build::configure()
         .bytes(".")
+        .btree_map(".")
         .compile_fds(descriptors)?;
     Ok(())
 }

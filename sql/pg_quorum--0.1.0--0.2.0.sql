@@ -218,3 +218,12 @@ BEGIN
   END LOOP;
 END
 $update$;
+
+-- Only for superusers, like pg_hba_file_rules: rules may contain passwords.
+CREATE FUNCTION quorum.setting_states(OUT name text, OUT volume_value text, OUT local_value text, OUT reason text) RETURNS SETOF record
+  LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'setting_states_wrapper';
+REVOKE ALL ON FUNCTION quorum.setting_states() FROM PUBLIC;
+
+CREATE VIEW quorum.setting_differences AS
+  SELECT s.name, s.volume_value, s.local_value, s.reason FROM quorum.setting_states() s;
+COMMENT ON VIEW quorum.setting_differences IS 'the parameters and access rules in which this server differs from its volume';

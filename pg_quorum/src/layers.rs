@@ -5,13 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// From the bottom to the top.
-const LAYERS: [&str; 12] = [
+const LAYERS: [&str; 13] = [
     "os",
     "pg",
     "settings",
     "shared",
     "cache",
     "local",
+    "configuration",
     "attach",
     "link",
     "reads",

@@ -9,6 +9,7 @@
 //! - [`reads`] gets pages that are not in the local files;
 //! - [`link`] is the background worker that talks to the storage nodes;
 //! - [`attach`] makes the data directory ready at each start;
+//! - [`configuration`] exchanges parameters, access rules and statistics with the volume;
 //! - [`local`] reads, writes and drops the pages in the local files;
 //! - [`cache`] knows which pages the local files hold;
 //! - [`shared`] is what the server's processes share, page requests among it;
@@ -20,6 +21,7 @@
 
 mod attach;
 mod cache;
+mod configuration;
 mod hooks;
 #[cfg(test)]
 mod layers;

@@ -8,11 +8,13 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use client::{Timeouts, Transport};
 use pgdata::BLOCKS_PER_FILE;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys;
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
-use tls::{TlsError, TlsFiles};
+use tls::{Tls, TlsError, TlsFiles};
+use token::TokenFile;
 use types::{BLOCK_SIZE, VolumeId};
 
 use crate::os::disk::Disk;
@@ -38,6 +40,7 @@ static LEASE_MS: GucSetting<i32> = GucSetting::<i32>::new(1500);
 static FAILOVER_PRIORITY: GucSetting<i32> = GucSetting::<i32>::new(1);
 static TAKEOVER_CACHE_TIME_MS: GucSetting<i32> = GucSetting::<i32>::new(150);
 static FOLLOW_WRITER: GucSetting<bool> = GucSetting::<bool>::new(true);
+static VOLUME_SETTINGS: GucSetting<bool> = GucSetting::<bool>::new(true);
 static ADVERTISE_HOST: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static CACHE_SIZE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
 static MIN_FREE_SPACE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
@@ -109,6 +112,14 @@ pub fn define() {
         c"The volume's UUID. If it is empty, the directory's own volume is used, or else the only one that the nodes keep.",
         c"The server refuses to start on any other volume.",
         &VOLUME,
+        GucContext::Postmaster,
+        GucFlags::default(),
+    );
+    GucRegistry::define_bool_guc(
+        c"pg_quorum.volume_settings",
+        c"Uses the parameters and access rules of the volume, and saves the writer's changes there.",
+        c"If it is off, this server has only its own files.",
+        &VOLUME_SETTINGS,
         GucContext::Postmaster,
         GucFlags::default(),
     );
@@ -303,6 +314,10 @@ pub fn failover_priority() -> u32 {
     FAILOVER_PRIORITY.get().unsigned_abs()
 }
 
+pub fn volume_settings() -> bool {
+    VOLUME_SETTINGS.get()
+}
+
 pub fn follow_writer() -> bool {
     FOLLOW_WRITER.get()
 }
@@ -338,6 +353,18 @@ pub fn volume() -> Option<VolumeId> {
 /// Only some of the three settings are set.
 pub fn tls_files() -> Result<Option<TlsFiles>, TlsError> {
     TlsFiles::from_settings(file(&TLS_CA_FILE), file(&TLS_CERT_FILE), file(&TLS_KEY_FILE))
+}
+
+/// Returns how to reach the nodes.
+///
+/// # Errors
+/// The files for TLS cannot be used.
+pub fn transport() -> Result<Transport, TlsError> {
+    Ok(Transport {
+        timeouts: Timeouts::default(),
+        tls: tls_files()?.map(Tls::load).transpose()?,
+        token: token_file().map(TokenFile::new),
+    })
 }
 
 /// Returns the file with the token for the nodes. `None`: they require none.

@@ -117,6 +117,26 @@ fn segment_states() -> TableIterator<
 
 #[pg_extern]
 #[allow(clippy::type_complexity)] // a row of named columns
+fn setting_states() -> TableIterator<
+    'static,
+    (
+        name!(name, String),
+        name!(volume_value, Option<String>),
+        name!(local_value, Option<String>),
+        name!(reason, String),
+    ),
+> {
+    let state = pgdata::configuration::ConfigurationState::load(&config::data_directory());
+    let state = state.unwrap_or_else(|error| pgrx::error!("could not read the volume's settings: {error}"));
+    let rows = state
+        .differences()
+        .into_iter()
+        .filter(|_| crate::settings::volume_settings());
+    TableIterator::new(rows.map(|row| (row.name, row.of_volume, row.local, row.reason)))
+}
+
+#[pg_extern]
+#[allow(clippy::type_complexity)] // a row of named columns
 fn healing_states() -> TableIterator<
     'static,
     (

@@ -9,6 +9,7 @@ pub mod background;
 pub mod c_library;
 pub mod checks;
 pub mod cluster;
+pub mod configuration;
 pub mod disk;
 pub mod eviction;
 pub mod fork;

@@ -97,6 +97,10 @@ impl NodeClient {
         v1::slots_client::SlotsClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
     }
 
+    pub fn values(&self) -> v1::values_client::ValuesClient<Calls> {
+        v1::values_client::ValuesClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
+    }
+
     pub fn state(&self) -> v1::state_client::StateClient<Calls> {
         v1::state_client::StateClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
     }

@@ -11,6 +11,7 @@
 //! * [`Appender`]: appends the log under that epoch
 //! * [`Healer`], [`Maintenance`]: replace members under that epoch
 //! * [`update_slots`]: changes the volume's replication slots under that epoch
+//! * [`VolumeValues`]: loads and saves its configuration and statistics
 //! * [`PageReader`], [`compute_image`], [`read_wal`], [`control_file`]: read what storage derives from the log
 //! * [`observe_volume`], [`HeldReadPoint`], [`PositionKeeper`]: read without taking the volume
 //! * [`Announcer`], [`ServerList`]: announce a server to the nodes, and list the servers of a volume
@@ -36,12 +37,14 @@ mod locate;
 mod observe;
 mod pages;
 mod probe;
+mod quorum_call;
 mod restore;
 mod slots;
 mod state;
 mod status;
 mod succession;
 mod take;
+mod values;
 mod volumes;
 
 pub use admin::NodeAdmin;
@@ -77,4 +80,5 @@ pub use succession::{Announcer, NoQuorum, ServerList, lease_clock};
 pub use take::{
     EmptyVolume, OwnFiles, ReadyVolume, TakeError, TakeRequest, Taken, renew_volume, take_volume,
 };
+pub use values::{ValueError, VolumeValues};
 pub use volumes::{ListedVolume, VolumeList};

@@ -1,22 +1,15 @@
 //! Changes the volume's replication slots. The rules are in `quorum::slots`.
 
-use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use proto::v1;
 use quorum::slots::{SavedSlots, Slots, SlotsVersion, lowest_restart_lsn};
 use types::Lsn;
 
 use crate::channel::NodeClient;
 use crate::error::within;
-use crate::{Attachment, CallError, ConfigError, Timeouts, Transport};
-
-/// How long to pause before asking a segment again.
-const PAUSE: Duration = Duration::from_millis(100);
-/// How long to wait for each further answer if no segment of a write quorum has the WAL that the slots need.
-const GRACE: Duration = Duration::from_millis(500);
+use crate::quorum_call::{Members, Quorum};
+use crate::{Attachment, CallError, ConfigError, Transport};
 
 /// Why the slots were not saved on a write quorum. The change may take effect anyway.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -46,10 +39,14 @@ pub async fn update_slots(
     transport: &Transport,
     change: impl FnOnce(&mut Slots),
 ) -> Result<DurableSlots, SlotsError> {
-    let segments = Segments::connect(attachment, transport)?;
+    let segments = Members::connect(attachment, transport)?;
     let patience = transport.timeouts.connect + transport.timeouts.stall;
-    let loaded = segments.ask(|node, context| load(node, context, patience), |_| true);
-    let mut saved = SavedSlots::newest(loaded.await?);
+    let loaded = segments.ask(
+        Quorum::Write,
+        |node, context| load(node, context, patience),
+        |_| true,
+    );
+    let mut saved = SavedSlots::newest(loaded.await.map_err(SlotsError::NoQuorum)?);
     let version = SlotsVersion {
         epoch: attachment.epoch.number,
         number,
@@ -65,10 +62,16 @@ pub async fn update_slots(
     let has_wal = |start: &Lsn| needed.is_none_or(|needed| start.is_valid() && *start <= needed);
     let wire = v1::SavedSlots::from(&saved);
     let wal_starts = segments.ask(
+        Quorum::Write,
         |node, context| save(node, context, wire.clone(), patience),
         has_wal,
     );
-    let wal_start = wal_starts.await?.into_iter().filter(|lsn| lsn.is_valid()).min();
+    let wal_start = wal_starts
+        .await
+        .map_err(SlotsError::NoQuorum)?
+        .into_iter()
+        .filter(|lsn| lsn.is_valid())
+        .min();
     Ok(DurableSlots {
         slots: saved.slots,
         wal_start,
@@ -78,15 +81,20 @@ pub async fn update_slots(
 /// Copies the newest slots to a write quorum of each set, under the version that they have. This may overlap with
 /// [`update_slots`]. Once a joint membership is persisted, every later save reaches both sets by itself.
 pub(crate) async fn spread_slots(attachment: &Attachment, transport: &Transport) -> Result<(), SlotsError> {
-    let segments = Segments::connect(attachment, transport)?;
+    let segments = Members::connect(attachment, transport)?;
     let patience = transport.timeouts.connect + transport.timeouts.request;
-    let loaded = segments.ask(|node, context| load(node, context, patience), |_| true);
-    let wire = v1::SavedSlots::from(&SavedSlots::newest(loaded.await?));
+    let loaded = segments.ask(
+        Quorum::Write,
+        |node, context| load(node, context, patience),
+        |_| true,
+    );
+    let wire = v1::SavedSlots::from(&SavedSlots::newest(loaded.await.map_err(SlotsError::NoQuorum)?));
     let saved = segments.ask(
+        Quorum::Write,
         |node, context| save(node, context, wire.clone(), patience),
         |_| true,
     );
-    saved.await.map(drop)
+    saved.await.map(drop).map_err(SlotsError::NoQuorum)
 }
 
 async fn load(node: NodeClient, context: v1::Context, patience: Duration) -> Result<SavedSlots, CallError> {
@@ -116,77 +124,5 @@ async fn save(
     match reply.refused {
         Some(refused) => Err(CallError::refusal(refused)),
         None => Ok(Lsn(reply.wal_start_lsn)),
-    }
-}
-
-/// The connections to an attachment's segments, in the order of the members.
-struct Segments<'a> {
-    attachment: &'a Attachment,
-    nodes: Vec<NodeClient>,
-    timeouts: Timeouts,
-}
-
-impl<'a> Segments<'a> {
-    fn connect(attachment: &'a Attachment, transport: &Transport) -> Result<Segments<'a>, ConfigError> {
-        let members = attachment.membership.members.iter();
-        let nodes = members.map(|member| NodeClient::new(&member.address, transport));
-        Ok(Segments {
-            attachment,
-            nodes: nodes.collect::<Result<_, _>>()?,
-            timeouts: transport.timeouts,
-        })
-    }
-
-    /// Calls all segments, and returns the answers of at least a write quorum. The other segments get a moment longer only
-    /// if none of these answers `is_enough`.
-    async fn ask<T, F: Future<Output = Result<T, CallError>>>(
-        &self,
-        call: impl Fn(NodeClient, v1::Context) -> F,
-        is_enough: impl Fn(&T) -> bool,
-    ) -> Result<Vec<T>, SlotsError> {
-        let deadline = Instant::now() + self.timeouts.quorum;
-        let mut calls = FuturesUnordered::new();
-        for (member, node) in self.attachment.membership.members.iter().zip(&self.nodes) {
-            let attempt = || call(node.clone(), self.attachment.context(member.segment).into());
-            calls.push(async move { (member, retry(attempt, deadline).await) });
-        }
-        let quorum = self.attachment.quorum();
-        let (mut answers, mut failures) = (HashMap::new(), HashMap::new());
-        while !quorum.is_write_quorum(|segment| answers.contains_key(&segment)) {
-            let is_possible = quorum.is_write_quorum(|segment| !failures.contains_key(&segment));
-            let next = if is_possible { calls.next().await } else { None };
-            match next {
-                Some((member, Ok(answer))) => {
-                    answers.insert(member.segment, answer);
-                }
-                Some((member, Err(error))) => {
-                    failures.insert(
-                        member.segment,
-                        format!("{} ({}) {error}", member.node, member.address),
-                    );
-                }
-                None => return Err(SlotsError::NoQuorum(failures.into_values().collect())),
-            }
-        }
-        let mut answers: Vec<T> = answers.into_values().collect();
-        while !answers.iter().any(&is_enough)
-            && let Ok(Some((_, outcome))) = tokio::time::timeout(GRACE, calls.next()).await
-        {
-            answers.extend(outcome.ok());
-        }
-        Ok(answers)
-    }
-}
-
-async fn retry<T, F: Future<Output = Result<T, CallError>>>(
-    attempt: impl Fn() -> F,
-    deadline: Instant,
-) -> Result<T, CallError> {
-    loop {
-        match attempt().await {
-            Err(error) if error.may_succeed_later() && Instant::now() < deadline => {}
-            outcome => return outcome,
-        }
-        tokio::time::sleep(PAUSE).await;
     }
 }

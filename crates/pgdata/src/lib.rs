@@ -7,6 +7,7 @@
 //! PGDATA/pg_quorum/compute.json   the identity by which the volume knows this directory
 //! PGDATA/pg_quorum/attach.json    the running epoch, written by attach, read by the link worker
 //! PGDATA/pg_quorum/import.json    the state of the cluster that is being imported
+//! PGDATA/pg_quorum/configuration.json, volume.conf   the parameters and access rules of the volume
 //! PGDATA/pg_quorum/force          one-shot: the next attach takes the volume by force
 //! PGDATA/pg_quorum/set_aside/     files of earlier runs that are being removed
 //! PGDATA/pg_quorum/tablespaces/   the tablespaces of a replica, unless they have another disk
@@ -15,6 +16,7 @@
 //! [`Builder`], [`wal_files`] and [`Opening`] fill a directory with a volume's content.
 
 mod compute;
+pub mod configuration;
 mod create;
 mod durable_file;
 mod failure;
@@ -35,8 +37,8 @@ pub use compute::{
     starts_as_replica, update_attachment,
 };
 pub use create::{
-    AuthMethod, NewDirectory, NewDirectoryError, OrdinaryDirectory, ReplicaSettings, create_directory,
-    give_away,
+    AuthMethod, Inheritance, NewDirectory, NewDirectoryError, OrdinaryDirectory, ReplicaSettings,
+    create_directory, give_away,
 };
 pub use durable_file::{identity_of, write_atomically, write_durably};
 pub use failure::{Failure, Result};

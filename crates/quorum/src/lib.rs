@@ -7,6 +7,7 @@
 //! * [`fork`]: the log and the members with which a clone begins
 //! * [`succession`]: which replica becomes the writer, and when
 //! * [`slots`]: which version of the volume's replication slots counts
+//! * [`values`]: the same for its configuration and statistics
 //! * [`watermark`]: what is durable: SCL and VDL
 //!
 //! Time comes in as [`Monotonic`]; randomness (a writer's UUID) and addresses come from the caller.
@@ -19,6 +20,7 @@ mod refusal;
 pub mod segment;
 pub mod slots;
 pub mod succession;
+pub mod values;
 pub mod watermark;
 pub mod writer;
 

@@ -14,12 +14,13 @@ use types::ComputeId;
 use wal::ControlFile;
 
 use super::control_file::write_control_file;
-use super::open_volume::{LastRun, build_directory, check_limits};
+use super::open_volume::{LastRun, build_directory, check_limits, exchange_settings};
 use super::report::Reporter;
 use super::stages::Stages;
 use super::take::{client_config, load_identity, other_major};
 use super::wal::rebuild;
 use super::{AttachSettings, warm};
+use crate::configuration::Role;
 
 /// How long to wait before asking the nodes again.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -46,6 +47,7 @@ pub async fn open_replica(
             built = build(settings, attachment, local_control, &config.transport, &mut stages) => built?,
             () = keep_on(&keeper) => continue,
         };
+        exchange_settings(Role::Replica, attachment, &config.transport, reporter).await;
         warm::note_replica(&Layout::new(&settings.pgdata, &attachment.facts), reporter);
         reporter.log(format!("{built} in {stages}"));
         return Ok(());

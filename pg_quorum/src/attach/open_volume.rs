@@ -22,6 +22,7 @@ use super::stages::Stages;
 use super::wal::rebuild;
 use super::{AttachSettings, warm};
 use crate::cache::{Crash, Kept};
+use crate::configuration::{self, Role, statistics};
 use crate::local::presence_file;
 
 /// The state that the server's last run has left in the directory.
@@ -105,6 +106,21 @@ pub async fn open_volume(
         .map_err(|error| Failure::new(error.to_string()))?;
     appender.announce_vdl(Duration::from_secs(1)).await;
     stages.end("control file");
+    let ((), restored) = tokio::join!(
+        exchange_settings(Role::Writer, &attachment, transport, reporter),
+        async {
+            match ControlFile::parse(&image.built.control_file).map(|control| control.last_checkpoint()) {
+                Ok(last) if last == image.last_record_lsn => {
+                    statistics::restore(&settings.pgdata, last, &attachment, transport).await
+                }
+                _ => Ok(()),
+            }
+        }
+    );
+    if let Err(error) = restored {
+        reporter.log(format!("the cumulative statistics begin empty: {error:#}"));
+    }
+    stages.end("settings");
     Ok(format!(
         "attached to volume {} at {start}, epoch {}: {} databases, {} relation forks, {} prepared transactions, {}",
         attachment.volume,
@@ -114,6 +130,19 @@ pub async fn open_volume(
         image.built.prepared_transactions,
         image.left,
     ))
+}
+
+pub async fn exchange_settings(
+    role: Role,
+    attachment: &Attachment,
+    transport: &Transport,
+    reporter: &Reporter,
+) {
+    if let Err(error) = configuration::after_attach(role, attachment, transport).await {
+        reporter.log(format!(
+            "could not exchange settings with the volume yet: {error:#}"
+        ));
+    }
 }
 
 /// Checks that the server has enough slots for the volume's prepared transactions. PostgreSQL's own error would not say

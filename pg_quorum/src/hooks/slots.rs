@@ -2,6 +2,8 @@
 //!
 //! Each change takes effect by a rename in `pg_replslot` (slot.c, 15.18). Unlike the syncs after it, the rename is not in a
 //! critical section, so it may fail. The slots of a replica are its own, and end with its next attach.
+//!
+//! The statistics of a clean stop also go to the volume at their rename.
 
 use std::ffi::{CStr, c_char, c_int};
 use std::path::Path;
@@ -10,6 +12,7 @@ use pgdata::{SLOTS_DIRECTORY, is_slot_name};
 use pgrx::pg_guard;
 
 use super::full_disk::{self, set_errno};
+use crate::configuration::statistics;
 use crate::os::elf::{ElfError, MainProgram};
 use crate::os::patch::Patch;
 use crate::{link, shared};
@@ -67,6 +70,9 @@ unsafe extern "C-unwind" fn rename(from: *const c_char, to: *const c_char) -> c_
             set_errno(libc::EIO);
             return -1;
         }
+    }
+    if path == statistics::WRITTEN_FILE {
+        statistics::save();
     }
     // SAFETY: the caller's arguments.
     unsafe { full_disk::create(CStr::from_ptr(to), || libc::rename(from, to)) }

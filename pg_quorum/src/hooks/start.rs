@@ -18,7 +18,7 @@ use crate::pg::process::{fork, worker};
 use crate::pg::versions::layouts;
 use crate::pg::{config, report, version};
 use crate::shared::{self, shmem};
-use crate::{attach, settings};
+use crate::{attach, configuration, settings};
 
 /// All pointers to swap, found and checked.
 static PATCHES: OnceLock<Vec<Patch>> = OnceLock::new();
@@ -37,6 +37,7 @@ pub fn init() {
     refuse_late_load();
     report::without_backtraces();
     settings::define();
+    let later_libraries = configuration::inherit();
     settings::force();
     match find() {
         Ok(patches) => {
@@ -56,6 +57,7 @@ pub fn init() {
     statements::register();
     admission::register();
     worker::register();
+    later_libraries.load();
 }
 
 /// `pg_upgrade` loads the library of every C function into a stock server, only to see that it exists
@@ -147,6 +149,7 @@ fn prepare_and_attach() {
         refuse_server(&difference);
     }
     shmem::create();
+    configuration::note_started();
     create_wakeups();
     open_presence();
     check_holes();

@@ -5,8 +5,8 @@
 //!   DATABASE that fails ([`super::databases`]). Files are moved with their holes ([`super::sparse_copy`]).
 //! - CHECKPOINT waits for the free space maps that it has written ([`crate::local::free_space`]).
 //! - Commands on subscriptions first detach those that a clone has inherited ([`super::subscriptions`]).
-//! - ALTER SYSTEM cannot change the settings that the extension holds. `pg_backup_start` is refused, and on a replica
-//!   `pg_promote`.
+//! - ALTER SYSTEM cannot change the settings that the extension holds, and saves the others in the volume.
+//! - `pg_backup_start` is refused, and on a replica `pg_promote`.
 
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt;
@@ -24,7 +24,7 @@ use crate::local::free_space;
 use crate::local::presence_file::table;
 use crate::pg::session::nodes::{list_cells, text};
 use crate::pg::{report, server};
-use crate::{settings, shared};
+use crate::{configuration, settings, shared};
 
 static NEXT_UTILITY: OnceLock<pg_sys::ProcessUtility_hook_type> = OnceLock::new();
 static NEXT_ACCESS: OnceLock<pg_sys::object_access_hook_type> = OnceLock::new();
@@ -49,6 +49,8 @@ enum Afterwards {
     /// Marks the tablespace in this location, which is a C string of the statement.
     MarkTablespace(*const c_char),
     AwaitFreeSpace,
+    /// Saves the parameter of this name, which is a C string of the statement, or null for all.
+    PublishSetting(*const c_char),
 }
 
 /// Has no pgrx guard: an ERROR of the command passes through this frame unchanged, with all its fields, and the frame
@@ -144,7 +146,11 @@ unsafe extern "C-unwind" fn prepare(
                 }
             }
             NodeTag::T_CheckPointStmt => *afterwards = Afterwards::AwaitFreeSpace,
-            NodeTag::T_AlterSystemStmt => alter_system(node.cast()),
+            NodeTag::T_AlterSystemStmt => {
+                let node = node.cast::<pg_sys::AlterSystemStmt>();
+                alter_system(node);
+                *afterwards = Afterwards::PublishSetting((*(*node).setstmt).name);
+            }
             NodeTag::T_CreateSubscriptionStmt
             | NodeTag::T_AlterSubscriptionStmt
             | NodeTag::T_DropSubscriptionStmt => subscriptions::before_command(),
@@ -167,6 +173,11 @@ unsafe extern "C-unwind" fn finish(afterwards: *const Afterwards) {
         Afterwards::ForgetDatabase(database) => table().remove_database(database.to_u32(), None),
         Afterwards::ForgetOldPlace(moved) => databases::end_move(moved),
         Afterwards::AwaitFreeSpace => free_space::wait_until_logged(),
+        Afterwards::PublishSetting(name) => {
+            // SAFETY: the statement lives until its command has ended.
+            let name = (!name.is_null()).then(|| unsafe { text(name) }.to_ascii_lowercase());
+            configuration::after_alter_system(name.as_deref());
+        }
         // SAFETY: the statement lives until its command has ended.
         Afterwards::MarkTablespace(location) => mark_tablespace(unsafe { CStr::from_ptr(location) }),
     }

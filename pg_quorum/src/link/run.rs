@@ -15,6 +15,7 @@ use super::shipping::local_wal::LocalWalError;
 use super::shipping::worker;
 use super::watching::archive_watch;
 use super::{LinkSettings, replica, succession};
+use crate::configuration;
 use crate::os::thread::spawn_quiet_thread;
 use crate::pg::process::{postmaster_death, worker as process};
 use crate::pg::xlog::syncrep;
@@ -73,6 +74,10 @@ fn run_replica(state: &'static SharedState, epochs: watch::Sender<Arc<Attachment
         .build()
         .expect("a runtime can be made");
     let outcome = runtime.block_on(async {
+        tokio::spawn(configuration::watch(
+            epochs.subscribe(),
+            settings.transport.clone(),
+        ));
         tokio::spawn(archive_watch::run(
             state,
             epochs.subscribe(),
@@ -98,6 +103,10 @@ fn run_wal_path(
         .build()
         .expect("a runtime can be made");
     let outcome = runtime.block_on(async {
+        tokio::spawn(configuration::watch(
+            epochs.subscribe(),
+            settings.transport.clone(),
+        ));
         tokio::spawn(archive_watch::run(
             state,
             epochs.subscribe(),

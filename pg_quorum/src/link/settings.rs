@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use client::{AppendLimits, Timeouts, Transport};
-use tls::{Tls, TlsError};
-use token::TokenFile;
+use client::{AppendLimits, Transport};
+use tls::TlsError;
 
 /// Timeouts and limits of the link.
 #[derive(Clone, Debug)]
@@ -21,14 +20,9 @@ impl LinkSettings {
     /// # Errors
     /// The files for TLS cannot be used.
     pub fn current() -> Result<LinkSettings, TlsError> {
-        let tls = crate::settings::tls_files()?.map(Tls::load).transpose()?;
         Ok(LinkSettings {
             limits: AppendLimits::DEFAULT,
-            transport: Transport {
-                timeouts: Timeouts::default(),
-                tls,
-                token: crate::settings::token_file().map(TokenFile::new),
-            },
+            transport: crate::settings::transport()?,
             shutdown_patience: crate::settings::shutdown_timeout(),
         })
     }

@@ -4,7 +4,9 @@
 //! depends on the version.
 #![allow(unsafe_code)] // calls into PostgreSQL and the C library
 
+pub mod access_files;
 pub mod config;
+pub mod config_files;
 pub mod process;
 pub mod report;
 pub mod server;

@@ -9,6 +9,7 @@ mod peer;
 mod segment;
 mod slots;
 mod succession;
+mod values;
 
 pub use archive::{RestoreRequest, RestoreStep};
 pub use clone::CloneRequest;

@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 use tonic::transport::Channel;
 use types::{Membership, SegmentId, SegmentMember};
 
+use super::copy_values::{self, PeerValues};
 use super::mend;
 use crate::segment::Segment;
 use crate::segment::catch_up::{MAX_MESSAGE_BYTES, peer_channel};
@@ -47,7 +48,7 @@ pub async fn run(segment: Arc<Segment>) {
         match copy_newest(&segment, &membership, was_answered.then_some(turn), &mut channels).await {
             Ok(is_answered) => was_answered = is_answered,
             Err(error) => {
-                tracing::warn!(node = %segment.settings().node, "the replication slots could not be copied: {error}");
+                tracing::warn!(node = %segment.settings().node, "replication slots, configuration or statistics could not be copied: {error}");
             }
         }
     }
@@ -62,11 +63,12 @@ async fn copy_newest(
 ) -> std::io::Result<bool> {
     channels.retain(|address, _| membership.members.iter().any(|member| member.address == *address));
     let own = Arc::clone(segment);
-    let known = spawn_blocking(move || own.slots_version()).await?;
+    let (known, values) =
+        spawn_blocking(move || (own.slots_version(), copy_values::own_versions(&own))).await?;
     let mut questions = Vec::new();
     let mut peers: Vec<_> = membership.members.iter().collect();
     peers.retain(|member| member.segment != segment.id());
-    if let Some(turn) = turn.filter(|_| known.is_some() && !peers.is_empty()) {
+    if let Some(turn) = turn.filter(|_| known.is_some() && !values.contains(&None) && !peers.is_empty()) {
         peers = vec![peers[turn % peers.len()]];
     }
     for peer in peers {
@@ -75,13 +77,14 @@ async fn copy_newest(
             questions.push(ask(segment, peer, channel.clone(), known));
         }
     }
-    let answers: HashMap<_, _> = join_all(questions).await.into_iter().flatten().collect();
+    let (answers, peers): (HashMap<_, _>, Vec<_>) = join_all(questions).await.into_iter().flatten().unzip();
     // Only a read quorum is certain to have what this segment has acknowledged before its file was damaged.
     if known.is_none() && !QuorumSet::of(membership).is_read_quorum(|peer| answers.contains_key(&peer)) {
         return Ok(false);
     }
     let (own, is_answered) = (Arc::clone(segment), !answers.is_empty());
     spawn_blocking(move || own.adopt_slots(SavedSlots::newest(answers.into_values()))).await??;
+    copy_values::copy_newer(segment, values, membership, &peers).await?;
     Ok(is_answered)
 }
 
@@ -91,16 +94,26 @@ async fn ask(
     peer: &SegmentMember,
     channel: Channel,
     known: Option<SlotsVersion>,
-) -> Option<(SegmentId, SavedSlots)> {
+) -> Option<((SegmentId, SavedSlots), PeerValues)> {
     let started = segment.subscribe().borrow().started;
+    let context = mend::context(segment, peer, started)?;
     let request = v1::LoadSlotsRequest {
-        context: Some(mend::context(segment, peer, started)?.into()),
+        context: Some(context.into()),
         known: known.map(Into::into),
     };
-    let mut client = SlotsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let mut client = SlotsClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let reply = tokio::time::timeout(PATIENCE, client.load_slots(request)).await;
-    let v1::LoadSlotsReply { saved, refused } = reply.ok()?.ok()?.into_inner();
+    let v1::LoadSlotsReply {
+        saved,
+        refused,
+        value_versions: versions,
+    } = reply.ok()?.ok()?.into_inner();
+    let values = PeerValues {
+        context,
+        channel,
+        versions,
+    };
     refused
         .is_none()
-        .then(|| (peer.segment, saved.unwrap_or_default().into()))
+        .then(|| ((peer.segment, saved.unwrap_or_default().into()), values))
 }

@@ -7,7 +7,7 @@
 //! * `mend`: replaces pages that cannot be built here with copies from peers
 //! * `copy_store`: copies a peer's snapshot when the page store is missing or damaged
 //! * `scrub`: reads everything periodically, in search of damage
-//! * `copy_slots`: copies the replication slots from peers after a missed save
+//! * `copy_slots`, `copy_values`: copy replication slots, configuration and statistics from peers after a missed save
 //! * `backtrack`: keeps snapshots for clones of earlier moments
 //! * `archiver`: uploads WAL and snapshots to the archive
 //! * this file: starts and stops the node
@@ -17,6 +17,7 @@ mod backtrack;
 pub mod config;
 mod copy_slots;
 mod copy_store;
+mod copy_values;
 mod data_dir;
 mod mend;
 mod newer_format;
@@ -56,7 +57,7 @@ use crate::metrics::ObservedNode;
 use crate::segment::catch_up::MAX_MESSAGE_BYTES;
 use crate::services::{
     AdminService, PagesService, PeerService, SegmentService, SlotsService, StateService, SuccessionService,
-    WalService, serve_appends, serve_snapshot,
+    ValuesService, WalService, serve_appends, serve_snapshot,
 };
 
 /// The largest HTTP/2 frame to receive. Each frame takes a system call, and the default is 16 kB.
@@ -210,6 +211,10 @@ async fn serve(listener: TcpListener, node: ObservedNode, stopped: oneshot::Rece
         ))
         .add_service(v1::admin_server::AdminServer::new(admin).max_decoding_message_size(MAX_MESSAGE_BYTES))
         .add_service(v1::slots_server::SlotsServer::new(slots).max_decoding_message_size(MAX_MESSAGE_BYTES))
+        .add_service(
+            v1::values_server::ValuesServer::new(ValuesService(segments()))
+                .max_decoding_message_size(MAX_MESSAGE_BYTES),
+        )
         .add_service(v1::pages_server::PagesServer::new(pages))
         .add_service(v1::state_server::StateServer::new(StateService::new(segments())))
         .add_service(v1::wal_server::WalServer::new(WalService::new(segments())))

@@ -23,6 +23,7 @@ mod meta_file;
 mod orders;
 mod slots;
 mod upkeep;
+mod values;
 
 use std::io;
 use std::path::Path;
@@ -32,6 +33,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorum::segment::{SegmentMachine, SegmentMeta};
+use quorum::values::ValueName;
 use quorum::{Monotonic, Refused, RequestContext};
 use tls::Tls;
 use tokio::sync::{Notify, watch};
@@ -43,6 +45,7 @@ pub use archive_reports::REPORT_LIFE;
 pub use closed::{ClosedSegment, PeerReports};
 pub use meta_file::{FILE_NAME as META_FILE_NAME, MetaFileError};
 pub(crate) use slots::newer_slots_format;
+pub(crate) use values::ValueFile;
 
 use crate::abort::AbortOnPanic;
 use crate::clock::Clock;
@@ -119,6 +122,7 @@ pub struct Segment {
     log: Arc<HotLog>,
     meta: MetaFile,
     slots: SlotsFile,
+    values: [ValueFile; ValueName::ALL.len()],
     pub orders: orders::Orders,
     pub archive: archive_reports::ArchiveReports,
     view: watch::Sender<LogView>,
@@ -159,6 +163,7 @@ impl Segment {
     ) -> Result<Arc<Segment>, SegmentError> {
         let (meta_file, meta) = MetaFile::open(Arc::clone(&disk), dir, &settings.node)?;
         let slots = SlotsFile::open(Arc::clone(&disk), dir);
+        let values = ValueName::ALL.map(|name| ValueFile::open(Arc::clone(&disk), dir, name));
         let (log, found) = HotLog::open(OpenLog {
             disk,
             dir: dir.join("log"),
@@ -207,6 +212,7 @@ impl Segment {
             log,
             meta: meta_file,
             slots,
+            values,
             orders: orders::Orders::default(),
             archive: archive_reports::ArchiveReports::default(),
             view,

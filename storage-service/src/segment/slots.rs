@@ -77,7 +77,7 @@ fn decode(stored: &[u8]) -> Option<SavedSlots> {
 }
 
 /// Returns the bytes before the checksum, if it is right.
-fn verified(stored: &[u8]) -> Option<&[u8]> {
+pub(super) fn verified(stored: &[u8]) -> Option<&[u8]> {
     let (content, checksum) = stored.split_last_chunk::<4>()?;
     (crc32c::crc32c(content) == u32::from_le_bytes(*checksum)).then_some(content)
 }
@@ -146,7 +146,7 @@ impl Segment {
         lowest_restart_lsn(&saved.slots).map_or(Lsn::MAX, |lsn| Lsn(lsn.0 - lsn.0 % segment_bytes))
     }
 
-    fn check_current(&self, context: &RequestContext) -> Result<(), Box<Refused>> {
+    pub(super) fn check_current(&self, context: &RequestContext) -> Result<(), Box<Refused>> {
         self.check_context(context)?;
         self.with_machine(|machine| machine.check_started(context.epoch, self.now()))
     }

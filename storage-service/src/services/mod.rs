@@ -18,6 +18,7 @@ mod snapshot;
 mod state;
 mod status;
 mod succession;
+mod values;
 mod wal;
 
 pub use admin::AdminService;
@@ -29,4 +30,5 @@ pub use slots::SlotsService;
 pub use snapshot::serve_snapshot;
 pub use state::StateService;
 pub use succession::SuccessionService;
+pub(crate) use values::ValuesService;
 pub use wal::WalService;

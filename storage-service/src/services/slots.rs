@@ -6,6 +6,7 @@ use proto::v1::slots_server::Slots;
 use proto::{WireError, v1};
 use quorum::RequestContext;
 use quorum::slots::{SavedSlots, SlotsVersion};
+use quorum::values::ValueName;
 use tonic::{Request, Response, Status};
 use types::Lsn;
 
@@ -55,12 +56,22 @@ impl Slots for SlotsService {
             }
         };
         let known = known.unwrap_or_default();
-        let mut reply = v1::LoadSlotsReply::default();
-        match blocking(&open.segment, move |segment| segment.load_slots(&context)).await? {
-            Ok(saved) => reply.saved = (saved.version > known).then(|| saved.as_ref().into()),
-            Err(refused) => reply.refused = Some((*refused).into()),
-        }
-        Ok(Response::new(reply))
+        let load = move |segment: &Segment| {
+            let mut reply = v1::LoadSlotsReply::default();
+            match segment.load_slots(&context) {
+                Ok(saved) => reply.saved = (saved.version > known).then(|| saved.as_ref().into()),
+                Err(refused) => reply.refused = Some((*refused).into()),
+            }
+            for name in ValueName::ALL {
+                if let Some(version) = segment.value_file(name).version() {
+                    reply
+                        .value_versions
+                        .insert(name.as_str().to_owned(), version.into());
+                }
+            }
+            reply
+        };
+        blocking(&open.segment, load).await.map(Response::new)
     }
 
     async fn save_slots(

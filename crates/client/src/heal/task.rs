@@ -13,6 +13,7 @@ use super::nodes::{Nodes, candidates};
 use super::{CopyProgress, HealingEvent, HealingProgress};
 use crate::appender::Shared;
 use crate::slots::spread_slots;
+use crate::values::VolumeValues;
 use crate::{Attachment, NodeReport};
 
 /// How often to look at the members.
@@ -124,6 +125,10 @@ impl Task {
                 spread.map_err(|error| {
                     format!("cannot copy the replication slots to the new members: {error}")
                 })?;
+                let spread = async { VolumeValues::connect(&joint, &transport)?.spread().await };
+                spread
+                    .await
+                    .map_err(|error| format!("cannot copy the configuration to the new members: {error}"))?;
                 self.setbacks
                     .retain(|node, _| new.members.iter().all(|member| member.node != *node));
                 self.propose(new, "the replacement is complete")

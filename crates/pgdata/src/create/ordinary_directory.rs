@@ -96,8 +96,7 @@ fn sync_file_system(path: &Path) -> Result<(), PgdataError> {
 
 fn settings(control: &ControlFile) -> String {
     format!(
-        "# An ordinary cluster, exported from a pg_quorum volume. The volume does not keep settings, except for the limits\n\
-         # below. Copy any others that you need from the volume's servers.\n\n\
+        "# An ordinary cluster, exported from a pg_quorum volume.\n\n\
          {}{}",
         limits(control),
         time_zone_settings(),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use client::{LocateError, StateError, control_file};
-use pgdata::{AuthMethod, NewDirectory, create_directory};
+use pgdata::{AuthMethod, Inheritance, NewDirectory};
 use serde::Serialize;
 
 use crate::invocation::Invocation;
@@ -16,7 +16,7 @@ use crate::output::{print_json, print_text};
 pub enum ComputeCommand {
     /// Create a data directory for an existing volume, in seconds regardless of the volume's size
     #[command(
-        after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 compute create -D /var/lib/postgresql/15/new --port 5433\n  pg_ctl -D /var/lib/postgresql/15/new start\n\nThe directory gets its own settings, because settings are not stored in the volume."
+        after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 compute create -D /var/lib/postgresql/15/new --port 5433\n  pg_ctl -D /var/lib/postgresql/15/new start\n\nThe server gets its settings and access rules from the volume, except for ports, paths and keys."
     )]
     Create(Create),
 }
@@ -39,8 +39,8 @@ pub struct DirectoryFlags {
     /// The server's port [default: PostgreSQL's, 5432]
     #[arg(long)]
     port: Option<u16>,
-    /// Authentication method in pg_hba.conf, for both Unix sockets and TCP [default: peer for Unix sockets,
-    /// scram-sha-256 for TCP from this machine]
+    /// Write a pg_hba.conf with this method for Unix sockets and for TCP from this machine [default: the volume's
+    /// rules; if it has none, peer and scram-sha-256]
     #[arg(long, value_name = "METHOD", value_parser = ["trust", "peer", "scram-sha-256", "md5", "reject"])]
     auth: Option<String>,
     /// Owner of the new directory, if root runs this command [default: the owner of the closest existing directory on
@@ -79,7 +79,7 @@ struct Created {
 async fn make(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
     let mut new = new_directory(invocation, &create.directory).await?;
     new.force = create.force;
-    let identity = create_directory(&new)?;
+    let identity = new.create(inheritance(invocation, &create.directory).await?.as_ref())?;
     let created = Created {
         pgdata: new.pgdata,
         volume: new.volume.volume.to_string(),
@@ -118,6 +118,15 @@ pub async fn new_directory(invocation: &Invocation<'_>, flags: &DirectoryFlags) 
         force: false,
         replica: None,
     })
+}
+
+/// Returns the configuration that a new directory gets from the volume, if that has one.
+pub async fn inheritance(invocation: &Invocation<'_>, flags: &DirectoryFlags) -> Result<Option<Inheritance>> {
+    let configuration = super::settings::load(&invocation.config()?).await?;
+    Ok(configuration.map(|configuration| Inheritance {
+        configuration,
+        has_own_rules: flags.auth.is_some(),
+    }))
 }
 
 fn text(created: &Created, owner: Option<String>) -> String {

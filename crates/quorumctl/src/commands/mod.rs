@@ -10,6 +10,7 @@ pub mod node;
 pub mod pki;
 mod replace;
 pub mod replica;
+mod settings;
 mod upgrade;
 pub mod volume;
 mod volumes;

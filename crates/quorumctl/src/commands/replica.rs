@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use client::{ServerList, observe_volume};
-use pgdata::{ReplicaSettings, create_directory};
+use pgdata::ReplicaSettings;
 use quorum::succession::{MAX_NAME_BYTES, ServerReport};
 use serde::Serialize;
 
-use super::compute::{DirectoryFlags, new_directory};
+use super::compute::{DirectoryFlags, inheritance, new_directory};
 use super::wal::restore_command;
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text, table};
@@ -89,7 +89,7 @@ async fn make(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
         conninfo: create.primary.clone(),
         restore_command: restore_command(invocation, new.volume.volume)?,
     });
-    let identity = create_directory(&new)?;
+    let identity = new.create(inheritance(invocation, &create.directory).await?.as_ref())?;
     let created = Created {
         volume: new.volume.volume.to_string(),
         compute: identity.compute.to_string(),

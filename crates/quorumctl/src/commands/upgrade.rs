@@ -10,7 +10,7 @@ use serde_json::json;
 use token::TokenFile;
 use types::{PgMajor, VolumeId, VolumeName};
 
-use super::compute::{DirectoryFlags, new_directory};
+use super::compute::{DirectoryFlags, inheritance, new_directory};
 use crate::invocation::Invocation;
 use crate::output::{ask, bytes, print_json, print_text};
 use crate::upgrade::{Effort, Programs, Upgrade};
@@ -129,6 +129,7 @@ async fn plan(
         old_programs,
         new_programs,
         directory,
+        inheritance: inheritance(invocation, &flags.directory).await?,
         name: flags.name.clone(),
         tablespaces: flags.tablespaces.as_ref().map(std::path::absolute).transpose()?,
         preload: flags.preload.clone(),

@@ -12,6 +12,7 @@ use super::archive::restore::{self, RestoreCommand};
 use super::clone::{self, CloneFlags};
 use super::export::{self, Export};
 use super::node::state_name;
+use super::settings::{self, SettingsFlags};
 use super::upgrade::{self, UpgradeFlags};
 use super::volumes::{self, Create, Delete};
 use crate::invocation::Invocation;
@@ -49,6 +50,11 @@ pub enum VolumeCommand {
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 volume show\n\nThe exit status is 1 if the segments that can take part are not a write quorum."
     )]
     Show,
+    /// Print the parameters or access rules that the volume keeps for its servers
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES volume settings --hba\n\nTo change them, use ALTER SYSTEM on the writer, or edit its files and reload."
+    )]
+    Settings(SettingsFlags),
     /// Export the volume's content as an ordinary data directory, which a stock PostgreSQL can start
     #[command(
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 volume export -D /var/lib/postgresql/15/back\n  pg_ctl -D /var/lib/postgresql/15/back start\n\nThe export does not take the volume: its server may keep running. Transactions that are in progress are aborted in\nthe copy. The copy is a fork with the same system identifier: its changes never reach the volume.\n\nThe exit status is 1 after a failure, which leaves no directory. It is also 1 if no node can build some of the\npages: the directory then exists, but these pages are empty in it, and their relations are listed."
@@ -69,6 +75,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &VolumeCommand) -> Result
         VolumeCommand::Clone(flags) => clone::run(invocation, flags).await,
         VolumeCommand::Restore(command) => restore::run(invocation, command).await,
         VolumeCommand::Show => show(invocation).await,
+        VolumeCommand::Settings(flags) => settings::run(invocation, flags).await,
         VolumeCommand::Export(export) => export::run(invocation, export).await,
         VolumeCommand::Upgrade(flags) => upgrade::run(invocation, flags).await,
     }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{ClientConfig, create_drill_volume, create_volume, delete_volume};
-use pgdata::{AuthMethod, NewDirectory};
+use pgdata::{AuthMethod, Inheritance, NewDirectory};
 use quorum::segment::ANY_CLUSTER;
 use token::TokenFile;
 use types::{Lsn, VolumeName};
@@ -37,6 +37,8 @@ pub struct Upgrade {
     pub new_programs: Programs,
     /// The new server's directory. It names the new volume and its token, but has the facts and limits of the old one.
     pub directory: NewDirectory,
+    /// The old volume's configuration. The new server publishes it at its first start after the import.
+    pub inheritance: Option<Inheritance>,
     pub name: Option<VolumeName>,
     pub tablespaces: Option<PathBuf>,
     /// Further libraries for `shared_preload_libraries`.
@@ -201,7 +203,12 @@ impl Upgrade {
 
     fn import(&self, workspace: &Workspace) -> Result<()> {
         self.directory.write_configuration()?;
+        add_settings(&self.directory.pgdata, "pg_quorum.volume_settings = off\n")?;
         self.new_programs.start_and_stop(workspace)?;
+        match &self.inheritance {
+            Some(inheritance) => inheritance.write(&self.directory)?,
+            None => self.directory.write_configuration()?,
+        }
         if self.preload.is_empty() {
             return Ok(());
         }

@@ -16,6 +16,8 @@ const OWN_WORKERS: usize = 2;
 /// The longest sleep of workers other than the link worker while the server is stopping.
 const STOP_POLL: Duration = Duration::from_millis(100);
 
+/// Notified when this worker has reread the configuration.
+pub static RELOADED: tokio::sync::Notify = tokio::sync::Notify::const_new();
 static NEEDED_SLOTS: AtomicUsize = AtomicUsize::new(0);
 static STOP_REQUESTED: AtomicBool = AtomicBool::new(false);
 static WAKE_DESCRIPTOR: AtomicI32 = AtomicI32::new(-1);
@@ -197,6 +199,7 @@ pub fn reload_configuration_if_asked() {
         if pg_sys::ConfigReloadPending != 0 {
             pg_sys::ConfigReloadPending = 0;
             pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP);
+            RELOADED.notify_one();
         }
     }
 }

@@ -5,18 +5,20 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use proto::convert::CloneRequest;
 use quorum::Refusal;
 use quorum::fork::{Fork, Offer};
 use quorum::segment::Assignment;
+use quorum::values::ValueName;
 use types::{Lsn, SegmentId};
 
 use super::Segments;
 use crate::derived::{DerivedError, OpenSnapshot, Snapshot, remove_directory};
 use crate::log::DiskPressure;
 use crate::node::{NoAnswer, OpenSegment, VolumeLabel};
-use crate::segment::Segment;
+use crate::segment::{Segment, ValueFile};
 
 impl Segments {
     /// Adds a closed clone of `original`. `agree` sends the offer to the client and returns its decision. Blocks.
@@ -69,6 +71,10 @@ impl Segments {
                 meta.scl,
             )?;
             Segment::format(&**self.disk(), dir, &meta)?;
+            for name in ValueName::ALL {
+                let saved = original.segment.value_file(name).read().unwrap_or_default();
+                ValueFile::open(Arc::clone(self.disk()), dir, name).inherit(saved)?;
+            }
             // Two clients that create the same volume must not both succeed.
             administration = Some(self.administration.lock());
             if self

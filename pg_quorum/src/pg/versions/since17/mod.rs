@@ -1,5 +1,6 @@
 //! What PostgreSQL 17 and 18 have in common, and 15 does not.
 
+mod config_files;
 mod redo_point;
 mod signals;
 mod storage;
@@ -7,6 +8,7 @@ mod structs;
 
 use std::ffi::{CStr, c_int};
 
+pub use config_files::{TokenizedAuthLine, parameters, with_auth_lines};
 use pgrx::pg_sys;
 pub use pgrx::pg_sys::{
     DropRelationBuffers as drop_buffers, ResolveRecoveryConflictWithSnapshot as resolve_conflict,

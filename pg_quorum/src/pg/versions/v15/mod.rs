@@ -1,10 +1,12 @@
 //! What is particular to PostgreSQL 15.
 
+mod config_files;
 mod storage;
 mod structs;
 
 use std::ffi::{CStr, c_int};
 
+pub use config_files::{TokenizedAuthLine, parameters, with_auth_lines};
 use pgrx::pg_sys;
 pub use pgrx::pg_sys::{
     AbortBufferIO as abort_buffer_io, DropRelFileNodeBuffers as drop_buffers,

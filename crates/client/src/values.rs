@@ -1,0 +1,133 @@
+//! Loads and saves the volume's configuration and statistics. The rules are in `quorum::values`.
+
+use std::time::Duration;
+
+use proto::v1;
+use quorum::values::{MAX_VALUE_BYTES, SavedValue, ValueName, ValueVersion};
+use tonic::{Code, Response};
+
+use crate::channel::NodeClient;
+use crate::error::within;
+use crate::quorum_call::{Members, Quorum};
+use crate::{Attachment, CallError, ConfigError, Transport};
+
+/// Why a value was not loaded or saved.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ValueError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("{0} bytes exceed the limit of {MAX_VALUE_BYTES}")]
+    TooLarge(usize),
+    /// A save may take effect anyway.
+    #[error("too few storage nodes can take part: {}", .0.join("; "))]
+    NoQuorum(Vec<String>),
+}
+
+/// Connections for the values of one volume. Each request is repeated for `transport.timeouts.quorum`.
+pub struct VolumeValues {
+    members: Members,
+    timeout: Duration,
+}
+
+impl VolumeValues {
+    /// # Errors
+    /// An address is invalid.
+    pub fn connect(attachment: &Attachment, transport: &Transport) -> Result<VolumeValues, ValueError> {
+        Ok(VolumeValues {
+            members: Members::connect(attachment, transport)?,
+            timeout: transport.timeouts.connect + transport.timeouts.request,
+        })
+    }
+
+    /// Returns the newest value, without its content unless it is newer than `known`.
+    ///
+    /// # Errors
+    /// No read quorum answers.
+    pub async fn load(&self, name: ValueName, known: ValueVersion) -> Result<SavedValue, ValueError> {
+        let call = |node, context| {
+            let request = v1::LoadValueRequest {
+                context: Some(context),
+                name: name.as_str().to_owned(),
+                known: Some(known.into()),
+            };
+            load(node, request, self.timeout)
+        };
+        let answers = self.members.ask(Quorum::Read, call, |_| true).await;
+        let answers = answers.map_err(ValueError::NoQuorum)?.into_iter();
+        Ok(answers.max_by_key(|saved| saved.version).unwrap_or_default())
+    }
+
+    /// Returns when a write quorum has this version or a newer one.
+    ///
+    /// # Errors
+    /// The value is too large, the epoch is fenced, or no write quorum answers.
+    pub async fn save(&self, name: ValueName, saved: SavedValue) -> Result<(), ValueError> {
+        if saved.content.len() > MAX_VALUE_BYTES {
+            return Err(ValueError::TooLarge(saved.content.len()));
+        }
+        let too_old = CallError::Incompatible("its quorumd is older than 0.2.0".to_owned());
+        self.send(name, saved.into(), Err(too_old)).await
+    }
+
+    /// Copies the newest values to a write quorum of each set of a joint membership. Nodes that are too old for them do not hold
+    /// up a replacement.
+    pub(crate) async fn spread(&self) -> Result<(), ValueError> {
+        for name in ValueName::ALL {
+            let saved = self.load(name, ValueVersion::NONE).await?;
+            if saved.version != ValueVersion::NONE {
+                self.send(name, saved.into(), Ok(())).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        name: ValueName,
+        saved: v1::SavedValue,
+        if_too_old: Result<(), CallError>,
+    ) -> Result<(), ValueError> {
+        let call = |node: NodeClient, context| {
+            let request = v1::SaveValueRequest {
+                context: Some(context),
+                name: name.as_str().to_owned(),
+                saved: Some(saved.clone()),
+            };
+            let if_too_old = if_too_old.clone();
+            async move {
+                match if_implemented(self.timeout, node.values().save_value(request)).await? {
+                    Some(reply) => reply.refused.map(CallError::refusal).map_or(Ok(()), Err),
+                    None => if_too_old,
+                }
+            }
+        };
+        let answers = self.members.ask(Quorum::Write, call, |()| true).await;
+        answers.map(drop).map_err(ValueError::NoQuorum)
+    }
+}
+
+async fn load(
+    node: NodeClient,
+    request: v1::LoadValueRequest,
+    timeout: Duration,
+) -> Result<SavedValue, CallError> {
+    let reply = if_implemented(timeout, node.values().load_value(request)).await?;
+    let v1::LoadValueReply { saved, refused } = reply.unwrap_or_default();
+    match refused {
+        Some(refused) => Err(CallError::refusal(refused)),
+        None => Ok(saved.unwrap_or_default().into()),
+    }
+}
+
+async fn if_implemented<T>(
+    timeout: Duration,
+    call: impl Future<Output = tonic::Result<Response<T>>>,
+) -> Result<Option<T>, CallError> {
+    let call = async {
+        match call.await {
+            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
+            outcome => outcome.map(|reply| reply.map(Some)),
+        }
+    };
+    within(timeout, call).await
+}

@@ -1,0 +1,18 @@
+//! The parameters and access rules that a volume keeps for its servers. docs/settings.md has the rules as users see them.
+//!
+//! * `value`: the value in the volume, and how a writer's changes are merged into it
+//! * `local_names`: the parameters that stay with their server
+//! * `state`: what one directory has received and published
+//! * `copies`: local files that follow the volume
+
+mod copies;
+mod local_names;
+mod state;
+mod value;
+
+pub use copies::ConfigurationFiles;
+pub use local_names::is_local_parameter;
+pub use state::{ConfigurationState, Difference};
+pub use value::{
+    AccessRules, Configuration, HBA, IDENT, PRELOAD, Parameters, is_own_library, libraries, line,
+};

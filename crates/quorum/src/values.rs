@@ -1,0 +1,89 @@
+//! Small values that each segment keeps beside its log: the volume's configuration and its statistics.
+//!
+//! Only the writer saves a value, as a whole, on a write quorum. Anybody who may read the volume loads the newest one of a read
+//! quorum. A save that has failed may still take effect, because members copy newer versions from each other.
+//!
+//! This module does not know the content of the values.
+
+use serde::{Deserialize, Serialize};
+
+/// The largest content of a value.
+pub const MAX_VALUE_BYTES: usize = 16 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ValueName {
+    /// Parameters and access rules.
+    Configuration,
+    /// PostgreSQL's cumulative statistics, as of the last clean stop.
+    Statistics,
+}
+
+impl ValueName {
+    pub const ALL: [ValueName; 2] = [ValueName::Configuration, ValueName::Statistics];
+
+    /// Returns the name in requests, and in the names of files.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ValueName::Configuration => "configuration",
+            ValueName::Statistics => "statistics",
+        }
+    }
+
+    pub fn parse(name: &str) -> Option<ValueName> {
+        ValueName::ALL.into_iter().find(|known| known.as_str() == name)
+    }
+}
+
+/// The order of saves.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct ValueVersion {
+    /// The number of the writer's epoch, or 0 for a value that a clone or a restored volume has from its original.
+    pub epoch: u64,
+    /// Increases with each attempt to save.
+    pub number: u64,
+}
+
+impl ValueVersion {
+    /// The version of a value that was never saved.
+    pub const NONE: ValueVersion = ValueVersion { epoch: 0, number: 0 };
+
+    /// Returns the version in a new volume, whose epochs may be lower than its original's. The new members may have inherited
+    /// different versions, so their order is kept.
+    #[must_use]
+    pub fn inherited(self) -> ValueVersion {
+        const NUMBERS_PER_EPOCH: u64 = 1 << 36;
+        let number = match self.epoch {
+            0 => self.number.min(1),
+            epoch => epoch
+                .saturating_mul(NUMBERS_PER_EPOCH)
+                .saturating_add(self.number),
+        };
+        ValueVersion { epoch: 0, number }
+    }
+}
+
+/// A value, as of one save.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SavedValue {
+    pub version: ValueVersion,
+    pub content: Vec<u8>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inherited_versions_keep_their_order_below_all_new_ones() {
+        let version = |epoch, number| ValueVersion { epoch, number };
+        let order = [
+            ValueVersion::NONE,
+            version(500, 3).inherited().inherited(),
+            version(7, 900).inherited(),
+            version(8, 3).inherited(),
+            version(100_000, 4).inherited(),
+            version(1, 1),
+        ];
+        assert!(order.is_sorted_by(|one, next| one < next));
+    }
+}

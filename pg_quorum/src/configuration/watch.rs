@@ -1,0 +1,128 @@
+//! The link worker's task that publishes a writer's reloads, and brings a replica the volume's changes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use client::{Attachment, Transport, VolumeValues};
+use pgdata::configuration::ConfigurationState;
+use quorum::values::{ValueName, ValueVersion};
+use tokio::sync::watch::Receiver;
+
+use super::alter_system::LOCK_POLL;
+use super::exchange::{Exchange, Role};
+use super::{local_files, nodes};
+use crate::os::thread::spawn_quiet_thread;
+use crate::pg::process::worker::RELOADED;
+use crate::{settings, shared};
+
+/// How often a replica asks for a newer version, and how soon to repeat an exchange that has failed.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How often the writer asks. It can only find a save that seemed to fail.
+const WRITER_INTERVAL: Duration = Duration::from_mins(1);
+
+struct Watcher {
+    role: Role,
+    epochs: Receiver<Arc<Attachment>>,
+    transport: Transport,
+    /// A replica's connections, and the version that its files have. `None` after a failure.
+    current: Option<(VolumeValues, ValueVersion)>,
+    /// The names in the last warning.
+    differences: String,
+}
+
+/// Runs on the link worker's main thread until the process ends.
+pub async fn watch(epochs: Receiver<Arc<Attachment>>, transport: Transport) {
+    if !settings::volume_settings() {
+        return;
+    }
+    let mut watcher = Watcher {
+        role: Role::of(shared::state().is_replica()),
+        epochs,
+        transport,
+        current: None,
+        differences: String::new(),
+    };
+    let (mut is_reloaded, mut failures) = (false, 0_u32);
+    loop {
+        if is_reloaded || !watcher.is_current().await {
+            match watcher.exchange(&mut is_reloaded).await {
+                Ok(()) => failures = 0,
+                Err(error) => {
+                    if failures == 0 {
+                        pgrx::log!(
+                            "pg_quorum: could not exchange settings with the volume, and will try again: {error:#}"
+                        );
+                    }
+                    failures = failures.saturating_add(1);
+                }
+            }
+        }
+        let pause = match (watcher.role, failures) {
+            (Role::Writer, 0) => WRITER_INTERVAL,
+            _ => INTERVAL * failures.clamp(1, 10),
+        };
+        is_reloaded |= tokio::time::timeout(pause, RELOADED.notified()).await.is_ok();
+    }
+}
+
+impl Watcher {
+    async fn is_current(&self) -> bool {
+        let Some((values, known)) = &self.current else {
+            return false;
+        };
+        !self.epochs.has_changed().unwrap_or(false)
+            && values
+                .load(ValueName::Configuration, *known)
+                .await
+                .is_ok_and(|saved| saved.version <= *known)
+    }
+
+    /// Clears `is_reloaded` once the content of the local files is noted.
+    async fn exchange(&mut self, is_reloaded: &mut bool) -> Result<()> {
+        self.current = None;
+        let mut exchange = loop {
+            if let Some(exchange) = Exchange::try_begin()? {
+                break exchange;
+            }
+            tokio::time::sleep(LOCK_POLL).await;
+        };
+        if *is_reloaded {
+            local_files::read(&mut exchange.state.local);
+        } else if self.role == Role::Replica {
+            local_files::read_overrides(&mut exchange.state.local);
+        }
+        let attachment = match self.role {
+            Role::Writer => Arc::new(nodes::current_attachment()?),
+            Role::Replica => Arc::clone(&self.epochs.borrow_and_update()),
+        };
+        let values = nodes::connect(&attachment, &self.transport)?;
+        let contacted = exchange.contact(self.role, &attachment, &values).await;
+        exchange.check();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        spawn_quiet_thread("settings", move || {
+            drop(sender.send((exchange.write(), exchange)))
+        })?;
+        let (written, exchange) = receiver.await?;
+        self.show_differences(&exchange.state);
+        written.reload()?;
+        *is_reloaded = false;
+        contacted?;
+        if self.role == Role::Replica {
+            self.current = Some((values, exchange.known_version(attachment.volume)));
+        }
+        Ok(())
+    }
+
+    fn show_differences(&mut self, state: &ConfigurationState) {
+        let mut differences = state.differences();
+        differences.retain(|difference| difference.is_significant() || difference.local.is_none());
+        let names = Vec::from_iter(differences.into_iter().map(|difference| difference.name)).join(", ");
+        if names != self.differences && !names.is_empty() {
+            pgrx::warning!(
+                "pg_quorum: this server differs from its volume in {names}; see the view quorum.setting_differences"
+            );
+        }
+        self.differences = names;
+    }
+}

@@ -1,0 +1,177 @@
+//! This segment's copies of the volume's configuration and statistics (`quorum::values`).
+//!
+//! ```text
+//! configuration, statistics    MAGIC, epoch and number of the version (little-endian), content, CRC-32C of all that
+//! ```
+//! Only the versions are kept in memory. While a file is damaged, the segment answers no load of it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorum::values::{SavedValue, ValueName, ValueVersion};
+use quorum::{Refusal, Refused, RequestContext};
+
+use super::Segment;
+use super::slots::verified;
+use crate::disk::{Disk, is_no_space};
+
+/// Ends with the version of the format.
+const MAGIC: &[u8] = b"PGQVALUE1";
+
+/// The file of one value. All functions block.
+pub(crate) struct ValueFile {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// `None` while the file is damaged. Locked while the file is read or written.
+    version: Mutex<Option<ValueVersion>>,
+}
+
+impl ValueFile {
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path, name: ValueName) -> ValueFile {
+        let file = ValueFile {
+            disk,
+            path: dir.join(name.as_str()),
+            version: Mutex::new(Some(ValueVersion::NONE)),
+        };
+        file.read();
+        file
+    }
+
+    /// Returns `None` if the file is damaged.
+    pub fn version(&self) -> Option<ValueVersion> {
+        *self.version.lock()
+    }
+
+    /// Returns `None` if the file is damaged.
+    pub fn read(&self) -> Option<SavedValue> {
+        let mut version = self.version.lock();
+        let saved = match self.disk.read(&self.path) {
+            Ok(Some(stored)) => decode(&stored),
+            Ok(None) if *version == Some(ValueVersion::NONE) => Some(SavedValue::default()),
+            Ok(None) | Err(_) => None,
+        };
+        if saved.is_none() && version.is_some() {
+            tracing::error!(
+                "{} cannot be read and will be copied from the peers",
+                self.path.display()
+            );
+        }
+        *version = saved.as_ref().map(|saved| saved.version);
+        saved
+    }
+
+    /// Makes `new` durable, unless this or a newer version is.
+    pub fn persist(&self, new: &SavedValue) -> io::Result<()> {
+        let mut version = self.version.lock();
+        if *version < Some(new.version) {
+            self.disk.replace(&self.path, &encode(new))?;
+            *version = Some(new.version);
+        }
+        Ok(())
+    }
+
+    /// Persists the value of the volume from which this segment is cloned or restored.
+    pub fn inherit(&self, mut original: SavedValue) -> io::Result<()> {
+        original.version = original.version.inherited();
+        self.persist(&original)
+    }
+}
+
+fn encode(saved: &SavedValue) -> Vec<u8> {
+    let ValueVersion { epoch, number } = saved.version;
+    let mut stored = [MAGIC, &epoch.to_le_bytes(), &number.to_le_bytes(), &saved.content].concat();
+    stored.extend(crc32c::crc32c(&stored).to_le_bytes());
+    stored
+}
+
+fn decode(stored: &[u8]) -> Option<SavedValue> {
+    let (epoch, rest) = verified(stored)?.strip_prefix(MAGIC)?.split_first_chunk()?;
+    let (number, content) = rest.split_first_chunk()?;
+    Some(SavedValue {
+        version: ValueVersion {
+            epoch: u64::from_le_bytes(*epoch),
+            number: u64::from_le_bytes(*number),
+        },
+        content: content.to_vec(),
+    })
+}
+
+/// These functions block.
+impl Segment {
+    pub(crate) fn value_file(&self, name: ValueName) -> &ValueFile {
+        &self.values[name as usize]
+    }
+
+    /// Returns a value, without its content unless it is newer than `known`.
+    pub(crate) fn load_value(
+        &self,
+        name: ValueName,
+        known: ValueVersion,
+    ) -> Result<SavedValue, Box<Refused>> {
+        let file = self.value_file(name);
+        let saved = match file.version() {
+            Some(version) if version <= known => Some(SavedValue {
+                version,
+                content: Vec::new(),
+            }),
+            _ => file.read(),
+        };
+        saved.ok_or_else(|| self.refuse_value(name, Refusal::Damaged, "its file is damaged"))
+    }
+
+    /// Persists a value of the writer, under the same rules as [`Segment::save_slots`].
+    pub(crate) fn save_value(
+        &self,
+        context: &RequestContext,
+        name: ValueName,
+        saved: &SavedValue,
+    ) -> Result<(), Box<Refused>> {
+        let _control = self.control.lock();
+        self.check_current(context)?;
+        self.with_machine(|machine| machine.check_membership(context, self.now()))?;
+        self.value_file(name).persist(saved).map_err(|error| {
+            let reason = match is_no_space(&error) {
+                true => Refusal::NoSpace,
+                false => Refusal::Damaged,
+            };
+            self.refuse_value(name, reason, &error.to_string())
+        })
+    }
+
+    fn refuse_value(&self, name: ValueName, reason: Refusal, problem: &str) -> Box<Refused> {
+        let message = format!(
+            "node {} cannot keep the {}: {problem}",
+            self.settings.node,
+            name.as_str()
+        );
+        self.with_machine(|machine| machine.refuse(reason, self.now(), message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::RealDisk;
+
+    fn saved(number: u64) -> SavedValue {
+        SavedValue {
+            version: ValueVersion { epoch: 1, number },
+            content: vec![1, 2],
+        }
+    }
+
+    #[test]
+    fn a_late_save_replaces_only_a_damaged_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || ValueFile::open(Arc::new(RealDisk), dir.path(), ValueName::Configuration);
+        open().persist(&saved(5)).unwrap();
+        open().persist(&saved(4)).unwrap();
+        assert_eq!(open().read(), Some(saved(5)));
+        std::fs::write(dir.path().join("configuration"), &encode(&saved(5))[..28]).unwrap();
+        assert_eq!(open().version(), None);
+        open().persist(&saved(4)).unwrap();
+        assert_eq!(open().read(), Some(saved(4)));
+    }
+}
