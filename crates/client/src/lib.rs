@@ -62,7 +62,9 @@ pub use import::{ImportError, Imported, Source, import_base};
 pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
 pub use observe::{HeldReadPoint, ObserveError, observe_volume};
-pub use pages::{PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, UnchangedRequest};
+pub use pages::{
+    PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, SlruRequest, UnchangedRequest,
+};
 pub use probe::{NodeReport, probe};
 pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::{Attachment, Fenced};

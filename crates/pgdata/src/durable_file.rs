@@ -29,7 +29,7 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), PgdataError> 
     replace(path, content, |_| Ok(()))
 }
 
-fn replace(
+pub(super) fn replace(
     path: &Path,
     content: &[u8],
     sync: impl FnOnce(&File) -> std::io::Result<()>,

@@ -184,7 +184,9 @@ pub async fn build_directory(
             .until_nodes_answer()
     };
     let lsn = attachment.vdl;
-    let mut image = compute_image(attachment, lsn, transport).map_err(failed)?;
+    let mut image = compute_image(attachment, lsn, transport)
+        .map_err(failed)?
+        .without_old_slru_files();
     let mut begun: Option<(Builder<'_>, Lsn)> = None;
     let mut files = Files::None;
     while let Some(event) = image.next().await.map_err(failed)? {
@@ -224,6 +226,9 @@ pub async fn build_directory(
         }
     }
     let (builder, last_record_lsn) = begun.ok_or_else(|| Failure::new("the volume's image is empty"))?;
+    if files != Files::All {
+        pgdata::slru_placeholders::set(layout, image.omitted_slru_files())?;
+    }
     stages.end("its state");
     let built = builder.finish()?;
     stages.end("files");

@@ -45,6 +45,24 @@ struct Note {
     /// The number of the server's epoch. `None` for a replica.
     epoch: Option<u64>,
     file_systems: FileSystems,
+    /// Whether the attach has left files of transaction state in the volume.
+    #[serde(skip)]
+    has_placeholders: bool,
+}
+
+/// Makes a note unreadable for release 0.1.0, which would otherwise keep placeholders that it cannot fill.
+const PLACEHOLDERS_PREFIX: &str = "with placeholders: ";
+
+impl Note {
+    fn save(&self) -> std::io::Result<()> {
+        forget_whole();
+        let prefix = if self.has_placeholders {
+            PLACEHOLDERS_PREFIX
+        } else {
+            ""
+        };
+        presence_file::set_note(&format!("{prefix}{}", serde_json::to_string(self)?))
+    }
 }
 
 /// Notes that from now on the files are what the presence table says, as long as their file systems stay mounted and
@@ -77,8 +95,9 @@ fn write_note(layout: &Layout, number: Option<u64>) -> std::io::Result<()> {
     let note = Note {
         epoch: number,
         file_systems: FileSystems::of(layout)?,
+        has_placeholders: !pgdata::slru_placeholders::list(layout).is_ok_and(|found| found.is_empty()),
     };
-    presence_file::set_note(&serde_json::to_string(&note)?)
+    note.save()
 }
 
 /// Updates the note while the server runs and when it stops, to include tablespaces that have been added since. `now`
@@ -88,16 +107,15 @@ fn write_note(layout: &Layout, number: Option<u64>) -> std::io::Result<()> {
 /// The note is too long. There is no note then.
 pub fn renew_note(now: &FileSystems) -> std::io::Result<bool> {
     let _guard = CHANGES.lock();
-    let Some(Note { epoch, file_systems }) = read_note() else {
+    let Some(note) = read_note() else {
         return Ok(true);
     };
-    if !now.agree_with(&file_systems) {
+    if !now.agree_with(&note.file_systems) {
         return Ok(false);
     }
-    if *now != file_systems {
+    if *now != note.file_systems {
         let file_systems = now.clone();
-        forget_whole();
-        presence_file::set_note(&serde_json::to_string(&Note { epoch, file_systems })?)?;
+        Note { file_systems, ..note }.save()?;
     }
     Ok(true)
 }
@@ -111,16 +129,16 @@ pub fn pass_on_note(number: u64) -> std::io::Result<()> {
     let Some(note) = read_note() else {
         return Ok(());
     };
-    forget_whole();
-    let note = Note {
-        epoch: Some(number),
-        ..note
-    };
-    presence_file::set_note(&serde_json::to_string(&note)?)
+    let epoch = Some(number);
+    Note { epoch, ..note }.save()
 }
 
 fn read_note() -> Option<Note> {
-    serde_json::from_str(&presence_file::note()?).ok()
+    let text = presence_file::note()?;
+    Some(Note {
+        has_placeholders: text.starts_with(PLACEHOLDERS_PREFIX),
+        ..serde_json::from_str(text.trim_start_matches(PLACEHOLDERS_PREFIX)).ok()?
+    })
 }
 
 /// Removes the note, because the files are about to become a mixture.

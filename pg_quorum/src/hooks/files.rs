@@ -8,7 +8,7 @@
 //!   Once the link worker has exited, it ships the log.
 //! - `fsync` does nothing in `mdimmedsync` and `XLogWrite`, because those files are caches, and for a replica's `pg_control`.
 //! - `open` remembers which descriptors are WAL segments, and notices the end of a prepared transaction and of a
-//!   checkpoint.
+//!   checkpoint. It fetches old files of transaction state ([`super::slru`]).
 //! - `pread` of a WAL segment by a process that passes WAL on (a walsender, logical decoding) returns nothing at or
 //!   above the VDL. This does not apply to recovery, to reads of two-phase state, and to physical streams, whose messages
 //!   wait instead ([`super::wal_sender`]).
@@ -28,7 +28,7 @@ use pgrx::pg_sys;
 use types::Lsn;
 
 use super::full_disk::{self, errno, set_errno};
-use super::{backpressure, databases, sparse_copy, wakeup, wal_files, wal_sender, xact};
+use super::{backpressure, databases, slru, sparse_copy, wakeup, wal_files, wal_sender, xact};
 use crate::link::pacing::log_limits;
 use crate::os::elf::{ElfError, MainProgram};
 use crate::os::patch::Patch;
@@ -214,10 +214,13 @@ unsafe extern "C-unwind" fn open(path: *const c_char, flags: c_int, mode: libc::
     }
     // SAFETY: the caller's arguments.
     let open = || unsafe { (originals().open)(path, flags, mode) };
-    let fd = match flags & libc::O_CREAT {
+    let mut fd = match flags & libc::O_CREAT {
         0 => open(),
         _ => full_disk::create(file, open),
     };
+    if fd < 0 && slru::fill_placeholder(file) {
+        fd = open();
+    }
     if fd >= 0 {
         wal_files::remember(fd, name);
     }

@@ -16,6 +16,7 @@ mod masks;
 mod promotion;
 mod redo;
 mod slots;
+mod slru;
 mod smgr;
 mod sorted_builds;
 mod sparse_copy;

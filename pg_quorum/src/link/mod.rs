@@ -6,7 +6,7 @@
 //! * [`watching`]: periodic checks, with their warnings and status
 //! * [`succession`]: leases, claims and changes of role
 //! * [`replica`]: a replica's main thread, in place of shipping
-//! * [`slots`], [`without_worker`]: requests that other processes send themselves
+//! * [`slots`], [`slru_files`], [`without_worker`]: requests that other processes send themselves
 
 pub mod pacing;
 mod reading;
@@ -15,6 +15,7 @@ mod run;
 mod settings;
 mod shipping;
 mod slots;
+mod slru_files;
 mod succession;
 mod watching;
 mod without_worker;
@@ -22,4 +23,5 @@ mod without_worker;
 pub use run::run;
 pub use settings::LinkSettings;
 pub use slots::{drop_slot, save_slot};
+pub use slru_files::fetch_slru_file;
 pub use without_worker::{ask_unchanged_without_worker, fetch_without_worker, ship_without_worker};

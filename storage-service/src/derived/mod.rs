@@ -36,7 +36,7 @@ use types::{Base, ClusterFacts, ComputeId, ContentItem, Lsn, PageKey, RelFork};
 use wal::Page;
 
 pub use content::base::ImportedBase;
-pub use content::compute_image::ImagePart;
+pub use content::compute_image::{ImagePart, ImageScope, OmittedFiles};
 pub use error::DerivedError;
 pub use pages::read_pages::ReadPage;
 pub use pages::stored_page::{page_checksum, set_page_checksum};
@@ -546,8 +546,26 @@ impl Derived {
         control_file_only: bool,
         give: &mut dyn FnMut(ImagePart) -> bool,
     ) -> Result<(), DerivedError> {
+        let scope = if control_file_only {
+            ImageScope::ControlFile
+        } else {
+            ImageScope::Whole
+        };
+        self.scoped_image(at, scope, give).map(drop)
+    }
+
+    /// Like [`Derived::compute_image`], for any scope.
+    ///
+    /// # Errors
+    /// As for [`Derived::compute_image`].
+    pub fn scoped_image(
+        &self,
+        at: Lsn,
+        scope: ImageScope,
+        give: &mut dyn FnMut(ImagePart) -> bool,
+    ) -> Result<OmittedFiles, DerivedError> {
         let read_point = ReadPoint::new(&self.engine()?, at)?;
-        content::compute_image::stream(&read_point, control_file_only, give)
+        content::compute_image::stream(&read_point, scope, give)
     }
 
     /// Keeps everything readable at `at` until the result is dropped, or until too much would have to be kept; see

@@ -13,7 +13,7 @@ use types::Lsn;
 
 use super::read_gate::{Admission, EpochRule, blocking_long, send};
 use crate::access::Grant;
-use crate::derived::{Derived, ImagePart};
+use crate::derived::{Derived, ImagePart, ImageScope};
 use crate::node::{NoAnswer, Segments};
 
 /// How many parts may wait for the network.
@@ -34,29 +34,45 @@ impl StateService {
     }
 }
 
+/// Sends all chunks but the last one, which it returns.
 async fn stream_image(
     segments: Arc<Segments>,
     request: Request<v1::GetComputeImageRequest>,
     chunks: mpsc::Sender<Chunk>,
-) -> Result<(), NoAnswer> {
+) -> Result<v1::ComputeImageChunk, NoAnswer> {
     let grant = Grant::of(&request)?;
     let request = request.into_inner();
-    let control_file_only = request.control_file_only;
-    let rule = if control_file_only {
-        EpochRule::StartedOrNone
+    let (scope, rule) = if request.control_file_only {
+        (ImageScope::ControlFile, EpochRule::StartedOrNone)
+    } else if request.omit_old_slru_files {
+        (ImageScope::WithoutOldSlruFiles, EpochRule::Started)
     } else {
-        EpochRule::Started
+        (ImageScope::Whole, EpochRule::Started)
     };
     let admission = Admission::new(&segments, grant, request.context, rule).await?;
     let derived = &admission.open.derived;
     let at = read_at(&admission, derived, Lsn(request.lsn)).await?;
-    let sender = chunks.clone();
     let image = blocking_long(derived, move |derived| {
-        derived.compute_image(at, control_file_only, &mut |part| send(&sender, Ok(chunk(part))))
+        let mut is_sent = true;
+        let omitted = derived.scoped_image(at, scope, &mut |part| {
+            is_sent &= send(&chunks, Ok(chunk(part)));
+            is_sent
+        })?;
+        Ok(is_sent.then_some(omitted))
     });
-    image.await?;
+    // A receiver that has stalled would take a regular end of the stream for the end of the image.
+    let omitted = image
+        .await?
+        .ok_or_else(|| Status::aborted("the image was not received in time"))?;
     admission.check()?;
-    Ok(())
+    let omitted = omitted.into_iter().map(|(kind, numbers)| v1::SlruFiles {
+        slru: kind as u32,
+        numbers,
+    });
+    Ok(v1::ComputeImageChunk {
+        omitted: omitted.collect(),
+        ..Default::default()
+    })
 }
 
 /// Returns the LSN of the image: the requested one, or, for a client without an epoch, the one that is durable and
@@ -85,7 +101,7 @@ fn chunk(part: ImagePart) -> v1::ComputeImageChunk {
     v1::ComputeImageChunk {
         items: part.items.into_iter().map(v1::StateItem::from).collect(),
         last_record_lsn: part.last_record_start.map_or(0, |lsn| lsn.0),
-        refused: None,
+        ..Default::default()
     }
 }
 
@@ -101,7 +117,7 @@ impl State for StateService {
         let segments = Arc::clone(&self.segments);
         tokio::spawn(async move {
             let last = match stream_image(segments, request, sender.clone()).await {
-                Ok(()) => return,
+                Ok(last) => Ok(last),
                 Err(NoAnswer::Refused(refused)) => Ok(v1::ComputeImageChunk {
                     refused: Some(refused.into()),
                     ..Default::default()

@@ -21,7 +21,7 @@ const PATIENCE_SECONDS: u32 = 60;
 const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
-enum End {
+pub enum End {
     Killed,
     Planned,
 }
@@ -49,7 +49,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
 }
 
 /// Swaps the roles of the two servers. Returns the seconds without a writer.
-fn fail_over(rig: &Rig, [writer, replica]: [&Server; 2], end: End) -> Result<f64> {
+pub fn fail_over(rig: &Rig, [writer, replica]: [&Server; 2], end: End) -> Result<f64> {
     retry(|| {
         let streaming = number(
             writer,

@@ -44,6 +44,7 @@ mod standby;
 mod start;
 mod steady;
 mod training;
+mod transaction_state;
 mod wire;
 mod workloads;
 
@@ -157,7 +158,7 @@ type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 const QUICK: Range<usize> = 1..4;
 const USUAL: Range<usize> = 0..9;
 
-const BENCHMARKS: [(&str, Benchmark); 39] = [
+const BENCHMARKS: [(&str, Benchmark); 40] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -199,6 +200,7 @@ const BENCHMARKS: [(&str, Benchmark); 39] = [
     ("replica-cost", replica_cost::run),
     ("attach-replica", attach_replica::run),
     ("failover", failover::run),
+    ("transaction-state", transaction_state::run),
 ];
 
 /// Runs the benchmarks.

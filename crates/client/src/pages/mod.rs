@@ -11,6 +11,7 @@ mod choose;
 mod latency;
 mod questions;
 mod read;
+mod slru;
 mod stream;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use types::{Lsn, Membership, RelFork, SegmentMember};
 
 use self::choose::Standing;
 pub use self::read::PageError;
+pub use self::slru::SlruRequest;
 use self::stream::PageStream;
 use crate::channel::NodeClient;
 use crate::{Attachment, ConfigError, LatencyStats, Transport};

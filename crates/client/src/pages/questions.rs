@@ -34,12 +34,7 @@ impl Question for PageRequest<'_> {
             blocks: self.blocks.to_vec(),
             slru: None,
         };
-        let place = reader.segments[index].place();
-        let reply = place.stream.ask(message, patience(reader)).await?;
-        if let Some(refused) = reply.refused {
-            return Err(CallError::refusal(refused).into());
-        }
-        pages(reply, self)
+        ask_for_pages(reader, index, message).await
     }
 }
 
@@ -77,7 +72,7 @@ impl Question for UnchangedRequest {
     }
 }
 
-fn context(reader: &PageReader, index: usize) -> v1::Context {
+pub(super) fn context(reader: &PageReader, index: usize) -> v1::Context {
     reader
         .attachment()
         .context(reader.segments[index].member.segment)
@@ -88,21 +83,33 @@ fn patience(reader: &PageReader) -> Duration {
     reader.transport.timeouts.connect + reader.transport.timeouts.request
 }
 
-/// Checks an answer against its request.
-fn pages(reply: v1::GetPagesReply, request: PageRequest<'_>) -> Result<Pages, SegmentFailure> {
+/// Sends a request, and checks the answer against it.
+pub(super) async fn ask_for_pages(
+    reader: &PageReader,
+    index: usize,
+    request: v1::GetPagesRequest,
+) -> Result<Pages, SegmentFailure> {
+    let (blocks, lowest, highest) = (
+        request.blocks.len(),
+        Lsn(request.not_modified_since),
+        Lsn(request.lsn),
+    );
+    let place = reader.segments[index].place();
+    let reply = place.stream.ask(request, patience(reader)).await?;
+    if let Some(refused) = reply.refused {
+        return Err(CallError::refusal(refused).into());
+    }
     let malformed = |text: String| SegmentFailure::Call(CallError::Malformed(text));
     let lsn = Lsn(reply.lsn);
-    if reply.pages.len() != request.blocks.len() {
+    if reply.pages.len() != blocks {
         return Err(malformed(format!(
-            "{} pages for {} blocks",
-            reply.pages.len(),
-            request.blocks.len()
+            "{} pages for {blocks} blocks",
+            reply.pages.len()
         )));
     }
-    if lsn < request.not_modified_since || lsn > request.lsn {
+    if lsn < lowest || lsn > highest {
         return Err(malformed(format!(
-            "pages as of {lsn}, requested {} to {}",
-            request.not_modified_since, request.lsn
+            "pages as of {lsn}, requested {lowest} to {highest}"
         )));
     }
     let pages = reply

@@ -85,6 +85,7 @@ async fn ask(
         context: Some(context.into()),
         lsn: status.vdl.0,
         control_file_only: true,
+        omit_old_slru_files: false,
     };
     let patience = timeouts.connect + timeouts.request;
     let mut chunks = within(patience, node.state().get_compute_image(request)).await?;

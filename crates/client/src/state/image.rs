@@ -1,8 +1,8 @@
 //! A volume's content at an LSN, except for relation pages.
 
-use proto::{WireError, v1};
+use proto::v1;
 use tonic::Streaming;
-use types::{ContentItem, Lsn, SegmentMember};
+use types::{ContentItem, Lsn, SegmentMember, SlruKind};
 
 use super::{Rotation, StateError};
 use crate::error::within;
@@ -27,6 +27,8 @@ pub struct ImageReader {
     rotation: Rotation,
     stream: Option<Open>,
     is_finished: bool,
+    omits_old_slru_files: bool,
+    omitted: Vec<(SlruKind, u32)>,
 }
 
 struct Open {
@@ -40,15 +42,24 @@ struct Open {
 struct Chunk {
     last_record_lsn: Lsn,
     items: Vec<ContentItem>,
+    omitted: Vec<(SlruKind, u32)>,
 }
 
 impl TryFrom<v1::ComputeImageChunk> for Chunk {
-    type Error = WireError;
-    fn try_from(wire: v1::ComputeImageChunk) -> Result<Chunk, WireError> {
+    type Error = CallError;
+    fn try_from(wire: v1::ComputeImageChunk) -> Result<Chunk, CallError> {
+        let mut omitted = Vec::new();
+        for v1::SlruFiles { slru, numbers } in wire.omitted {
+            let kind = u8::try_from(slru).ok().and_then(SlruKind::from_number);
+            let kind =
+                kind.ok_or_else(|| CallError::Malformed(format!("files of the unknown SLRU {slru}")))?;
+            omitted.extend(numbers.into_iter().map(|number| (kind, number)));
+        }
         let items = wire.items.into_iter().map(ContentItem::try_from);
         Ok(Chunk {
             last_record_lsn: Lsn(wire.last_record_lsn),
             items: items.collect::<Result<_, _>>()?,
+            omitted,
         })
     }
 }
@@ -69,10 +80,24 @@ pub fn compute_image(
         timeouts: transport.timeouts,
         stream: None,
         is_finished: false,
+        omits_old_slru_files: false,
+        omitted: Vec::new(),
     })
 }
 
 impl ImageReader {
+    /// Lets the node omit all files of an SLRU between the first and the last one in use. Older nodes omit none.
+    #[must_use]
+    pub fn without_old_slru_files(mut self) -> ImageReader {
+        self.omits_old_slru_files = true;
+        self
+    }
+
+    /// Returns the SLRU and the number of each omitted file, once the image has ended.
+    pub fn omitted_slru_files(&self) -> &[(SlruKind, u32)] {
+        &self.omitted
+    }
+
     /// Returns the next step, or `None` at the end.
     ///
     /// # Errors
@@ -94,6 +119,7 @@ impl ImageReader {
                 Ok(Some(chunk)) => {
                     self.rotation.succeeded(&self.timeouts);
                     open.items = chunk.items;
+                    self.omitted.extend(chunk.omitted);
                     let is_first = !std::mem::replace(&mut open.has_begun, true);
                     self.stream = Some(open);
                     if is_first {
@@ -109,12 +135,14 @@ impl ImageReader {
     }
 
     async fn open(&mut self) -> Result<Open, StateError> {
+        self.omitted.clear();
         loop {
             let (member, node) = self.rotation.next().await?;
             let request = v1::GetComputeImageRequest {
                 context: Some(self.attachment.context(member.segment).into()),
                 lsn: self.lsn.0,
                 control_file_only: false,
+                omit_old_slru_files: self.omits_old_slru_files,
             };
             let patience = self.timeouts.connect + self.timeouts.stall;
             match within(patience, node.state().get_compute_image(request)).await {

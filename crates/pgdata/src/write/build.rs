@@ -322,6 +322,9 @@ fn write_slru_pages(layout: &Layout, kind: SlruKind, mut page: u32, mut rest: &[
         let (path, in_file) = layout.slru_file(kind, page);
         let room = (SLRU_PAGES_PER_FILE - in_file) as usize * BLOCK_SIZE;
         let (now, later) = rest.split_at(rest.len().min(room));
+        if path.is_symlink() {
+            remove_tree(&path)?; // a placeholder of the last run
+        }
         let file = open_for_writing(&path)?;
         file.write_all_at(now, u64::from(in_file) * BLOCK_SIZE as u64)
             .map_err(Failure::file("write", &path))?;

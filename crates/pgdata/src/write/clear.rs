@@ -12,10 +12,11 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use types::VolumeId;
+use types::{SlruKind, VolumeId};
 use uuid::Uuid;
 
 use super::private_tablespace;
+use super::slru_placeholders::is_placeholder;
 use crate::OWN_DIRECTORY;
 use crate::compute::is_marked;
 use crate::failure::{Failure, Result};
@@ -59,18 +60,18 @@ pub enum OldFiles {
 const SET_ASIDE: &str = "set_aside";
 
 /// Directories to empty unless all files are kept.
-const ALWAYS_EMPTIED: [&str; 10] = [
-    "pg_commit_ts",
-    "pg_multixact/members",
-    "pg_multixact/offsets",
+const ALWAYS_EMPTIED: [&str; 6] = [
     "pg_serial",
     "pg_snapshots",
     "pg_stat_tmp",
     "pg_subtrans",
     "pg_twophase",
     "pg_wal/archive_status",
-    "pg_xact",
 ];
+
+/// The most files of an SLRU to remove one by one. With more, it is quicker to set the directory aside and to create its
+/// placeholders again.
+const FEW_SLRU_FILES: usize = 200;
 
 /// Empties PGDATA for the volume's content. Outside PGDATA, only files that are marked as a cache of the volume are
 /// removed.
@@ -92,6 +93,9 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
         clear_tablespaces(layout, volume)?;
         remove_tree(&layout.join(OWN_DIRECTORY).join(private_tablespace::DIRECTORY))?;
     }
+    for kind in SlruKind::ALL {
+        clear_slru(layout, kind, old_files)?;
+    }
     for directory in ALWAYS_EMPTIED {
         empty_directory(&layout.join(directory), &[])?;
     }
@@ -100,6 +104,21 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
         empty_directory(&layout.join("pg_stat"), &[])?;
     }
     remove_file(&layout.join("pg_logical/replorigin_checkpoint"))
+}
+
+/// Removes the files of an SLRU, which may have statuses from log that was cut. Placeholders may stay.
+fn clear_slru(layout: &Layout, kind: SlruKind, old_files: OldFiles) -> Result<()> {
+    let directory = layout.join(kind.directory());
+    let mut files = read_directory(&directory)?;
+    files.retain(|entry| !is_placeholder(entry));
+    if old_files == OldFiles::SetAside && files.len() > FEW_SLRU_FILES && is_directory(&directory) {
+        // A mount point cannot be moved.
+        let moved = fs::rename(&directory, new_place_aside(layout)?);
+        if moved.is_ok() {
+            return make_directories(layout);
+        }
+    }
+    files.iter().try_for_each(|file| remove_tree(&file.path()))
 }
 
 fn set_aside_old_files(layout: &Layout, keeps_relations: bool) -> Result<()> {
@@ -123,12 +142,17 @@ pub(super) fn set_aside_private_tablespaces(layout: &Layout) -> Result<()> {
     set_aside(layout, &entries)
 }
 
-fn set_aside(layout: &Layout, entries: &[fs::DirEntry]) -> Result<()> {
+fn new_place_aside(layout: &Layout) -> Result<PathBuf> {
     let aside = layout
         .join(OWN_DIRECTORY)
         .join(SET_ASIDE)
         .join(Uuid::new_v4().to_string());
     fs::create_dir_all(&aside).map_err(Failure::file("create directory", &aside))?;
+    Ok(aside)
+}
+
+fn set_aside(layout: &Layout, entries: &[fs::DirEntry]) -> Result<()> {
+    let aside = new_place_aside(layout)?;
     for entry in entries {
         match fs::rename(entry.path(), aside.join(entry.file_name())) {
             // A link led to another file system. The entry is removed there instead.

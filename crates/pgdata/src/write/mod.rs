@@ -5,6 +5,7 @@ mod clear;
 mod opening;
 mod private_tablespace;
 mod reconcile;
+pub mod slru_placeholders;
 mod state_files;
 mod wal_files;
 

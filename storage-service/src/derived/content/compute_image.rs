@@ -27,6 +27,18 @@ pub struct ImagePart {
     pub items: Vec<ContentItem>,
 }
 
+/// The content of an image.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ImageScope {
+    ControlFile,
+    /// Of each SLRU, only the first and the last file in use, which a server reads when it starts.
+    WithoutOldSlruFiles,
+    Whole,
+}
+
+/// The numbers of the files in use that an image lacks, by SLRU.
+pub type OmittedFiles = Vec<(SlruKind, Vec<u32>)>;
+
 /// Maximum number of items without pages in one part.
 const ITEMS_PER_PART: usize = 2000;
 /// Maximum number of pages in one item.
@@ -37,9 +49,9 @@ const LOG_READ_BYTES: usize = 1 << 20;
 /// Passes the image's parts to `give` until it returns false.
 pub fn stream(
     read_point: &ReadPoint,
-    control_file_only: bool,
+    scope: ImageScope,
     give: &mut dyn FnMut(ImagePart) -> bool,
-) -> Result<(), DerivedError> {
+) -> Result<OmittedFiles, DerivedError> {
     let engine = read_point.engine();
     let at = read_point.at();
     let mark = mark_at(read_point)?;
@@ -54,11 +66,11 @@ pub fn stream(
         wanted: true,
     };
     out.part(first);
-    if control_file_only {
-        return Ok(());
+    if scope == ImageScope::ControlFile {
+        return Ok(OmittedFiles::new());
     }
     image.content(&mut overlay, &mut out)?;
-    image.slrus(&mark.checkpoint, &mut out)?;
+    let omitted = image.slrus(&mark.checkpoint, scope, &mut out)?;
     let init_forks = image.sizes(&mut overlay, &mut out)?;
     for (fork, blocks) in init_forks {
         image.pages(
@@ -72,7 +84,7 @@ pub fn stream(
         )?;
     }
     out.flush();
-    Ok(())
+    Ok(omitted)
 }
 
 /// Returns the state exactly at the read point, computed from the mark before it and the records in between.
@@ -264,7 +276,12 @@ impl<'a> Image<'a> {
         Ok(())
     }
 
-    fn slrus(&self, state: &CheckpointState, out: &mut Out<'_>) -> Result<(), DerivedError> {
+    fn slrus(
+        &self,
+        state: &CheckpointState,
+        scope: ImageScope,
+        out: &mut Out<'_>,
+    ) -> Result<OmittedFiles, DerivedError> {
         let first_member = self.first_member(state)?;
         let ranges = [
             Some(slru_range::clog(state)),
@@ -272,10 +289,20 @@ impl<'a> Image<'a> {
             Some(slru_range::multixact_members(state, first_member)),
             slru_range::commit_timestamps(state),
         ];
+        let mut omitted = OmittedFiles::new();
         for range in ranges.into_iter().flatten() {
             let PageRange { kind, .. } = range;
+            let sent = if scope == ImageScope::WithoutOldSlruFiles {
+                let (outer, inner) = range.split_off_inner_files();
+                omitted.push((kind, inner));
+                outer
+            } else {
+                vec![range]
+            };
             self.pages(
-                range.pages().map(|page| (page, PageKey::Slru { kind, page })),
+                sent.into_iter()
+                    .flat_map(PageRange::pages)
+                    .map(|page| (page, PageKey::Slru { kind, page })),
                 |first_page, pages| ContentItem::SlruPages {
                     kind,
                     first_page,
@@ -284,7 +311,7 @@ impl<'a> Image<'a> {
                 out,
             )?;
         }
-        Ok(())
+        Ok(omitted)
     }
 
     /// Returns the first member of the oldest multixact that has any. A multixact that was assigned right before a

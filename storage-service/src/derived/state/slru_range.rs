@@ -8,6 +8,8 @@ use wal::CheckpointState;
 /// Size of a multixact's entry: the offset of its first member among the members, or 0 if there is none (`multixact.c`,
 /// 15.18).
 const OFFSET_BYTES: usize = 4;
+/// `SLRU_PAGES_PER_SEGMENT`.
+const PAGES_PER_FILE: u32 = 32;
 
 /// Returns the number of entries on a page: transactions (two bits each), multixacts (four bytes), members (groups of
 /// four in twenty bytes) or commit timestamps (ten bytes). See `clog.c`, `multixact.c` and `commit_ts.c`, 15.18.
@@ -41,13 +43,37 @@ impl PageRange {
 
     /// Returns the page numbers in order.
     pub fn pages(self) -> impl Iterator<Item = u32> {
-        let highest = u32::MAX / entries_per_page(self.kind);
+        let highest = self.highest_page();
         let mut next = Some(self.first);
         std::iter::from_fn(move || {
             let page = next?;
             next = (page != self.last).then_some(if page == highest { 0 } else { page + 1 });
             Some(page)
         })
+    }
+
+    fn highest_page(self) -> u32 {
+        u32::MAX / entries_per_page(self.kind)
+    }
+
+    /// Returns the parts of the range in its first and its last file, and the numbers of the files between them.
+    pub fn split_off_inner_files(self) -> (Vec<PageRange>, Vec<u32>) {
+        let (first_file, last_file) = (self.first / PAGES_PER_FILE, self.last / PAGES_PER_FILE);
+        let inner: Vec<u32> = if self.first <= self.last {
+            (first_file + 1..last_file).collect()
+        } else {
+            let highest_file = self.highest_page() / PAGES_PER_FILE;
+            (first_file + 1..=highest_file).chain(0..last_file).collect()
+        };
+        if inner.is_empty() {
+            return (vec![self], inner);
+        }
+        let last = self.highest_page().min((first_file + 1) * PAGES_PER_FILE - 1);
+        let first = last_file * PAGES_PER_FILE;
+        (
+            vec![PageRange { last, ..self }, PageRange { first, ..self }],
+            inner,
+        )
     }
 }
 
@@ -134,6 +160,28 @@ mod tests {
         assert_eq!(pages, [131_070, 131_071, 0, 1, 2]);
         let one = PageRange::of_entries(SlruKind::MultiXactMember, 1, 1635);
         assert_eq!(one.pages().collect::<Vec<_>>(), [0]);
+    }
+
+    #[test]
+    fn each_page_is_in_an_outer_part_or_in_an_inner_file() {
+        for kind in SlruKind::ALL {
+            let count = u32::MAX / entries_per_page(kind) + 1;
+            for first in (0..40).chain(count - 70..count) {
+                for length in [0, 1, 31, 32, 33, 64, 65, 200] {
+                    let last = (first + length) % count;
+                    let range = PageRange { kind, first, last };
+                    let (outer, inner) = range.split_off_inner_files();
+                    let is_outer = |page: &u32| [first / 32, last / 32].contains(&(page / 32));
+                    let sent = outer.into_iter().flat_map(PageRange::pages);
+                    assert!(sent.eq(range.pages().filter(is_outer)), "{range:?}");
+                    let omitted = inner.iter().flat_map(|file| file * 32..count.min(file * 32 + 32));
+                    assert!(
+                        omitted.eq(range.pages().filter(|page| !is_outer(page))),
+                        "{range:?}"
+                    );
+                }
+            }
+        }
     }
 
     fn places_of_offsets(oldest_multi: u32, next_multi: u32) -> Vec<(u32, Range<usize>)> {
