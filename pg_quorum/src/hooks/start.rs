@@ -14,7 +14,7 @@ use crate::local::cache_files;
 use crate::local::presence_file::{self, Lifetime};
 use crate::os::elf::{ElfError, MainProgram};
 use crate::os::patch::{self, Patch};
-use crate::pg::process::{fork, worker};
+use crate::pg::process::{fork, rings, worker};
 use crate::pg::versions::layouts;
 use crate::pg::{config, report, version};
 use crate::shared::{self, shmem};
@@ -146,6 +146,7 @@ fn prepare_and_attach() {
     if let Some(difference) = layouts::find_difference() {
         refuse_server(&difference);
     }
+    rings::close_with_shared_memory();
     shmem::create();
     create_wakeups();
     open_presence();

@@ -9,6 +9,7 @@ pub mod disk;
 pub mod elf;
 pub mod eventfd;
 pub mod futex;
+pub mod io_uring;
 pub mod patch;
 pub mod run_queue;
 pub mod thread;

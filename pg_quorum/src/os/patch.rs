@@ -93,7 +93,7 @@ fn protection_of(maps: &str, address: usize) -> Option<i32> {
         .find_map(|(range, protection)| range.contains(&address).then_some(protection))
 }
 
-fn parse_mapping(line: &str) -> Option<(Range<usize>, i32)> {
+pub(super) fn parse_mapping(line: &str) -> Option<(Range<usize>, i32)> {
     let mut words = line.split(' ');
     let (start, end) = words.next()?.split_once('-')?;
     let start = usize::from_str_radix(start, 16).ok()?;

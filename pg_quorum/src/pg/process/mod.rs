@@ -3,4 +3,5 @@
 pub mod fork;
 pub mod listeners;
 pub mod postmaster_death;
+pub mod rings;
 pub mod worker;
