@@ -219,6 +219,7 @@ fn record_ownership(
 ) -> Result<()> {
     identity.volume = Some(attachment.volume);
     identity.last_held_epoch = attachment.epoch.number;
+    identity.unfinished_attaches.clear();
     let pgdata = &settings.pgdata;
     pgdata::place_tripwire(pgdata, attachment.volume)
         .and_then(|()| identity.save(pgdata))

@@ -23,7 +23,9 @@ const LONGEST: Duration = Duration::from_secs(10);
 pub fn keep(settings: &AttachSettings, reporter: &Reporter) -> Option<JoinSet<()>> {
     let identity = ComputeIdentity::load(&settings.pgdata).ok()??;
     let last = pgdata::load_attachment(&settings.pgdata).ok()??;
-    if settings.takes_over || identity.last_held_epoch != last.epoch.number {
+    // A disk snapshot must not speak for its original.
+    let is_owner = identity.compute == last.owner.compute && identity.is_in_same_place(&settings.pgdata);
+    if settings.takes_over || !is_owner || identity.last_held_epoch != last.epoch.number {
         return None;
     }
     let transport = client_config(settings, &identity, reporter).ok()?.transport;

@@ -38,10 +38,10 @@ pub async fn take(
     cluster: &LocalCluster,
     reporter: &Reporter,
 ) -> Result<HeldVolume> {
-    let identity = load_identity(settings)?;
+    let identity = begin_attach(settings)?;
     let is_forced = pgdata::is_forced(&settings.pgdata);
     let mut config = client_config(settings, &identity, reporter)?;
-    let request = TakeRequest {
+    let mut request = TakeRequest {
         owner: Owner {
             compute: identity.compute,
             description: describe(settings),
@@ -62,6 +62,14 @@ pub async fn take(
     };
     let progress = |text: &str| reporter.log(text);
     let mut taken = take_volume(&config, request.clone(), &progress).await;
+    if let Err(TakeError::Superseded { by }) = &taken
+        && let Some(owner) = &by.owner
+        && identity.unfinished_attaches.contains(&owner.compute)
+    {
+        // That was this directory, under its ID of an earlier boot. The lease still counts.
+        request.last_held_epoch = by.epoch;
+        taken = take_volume(&config, request.clone(), &progress).await;
+    }
     if let Err(TakeError::NoVolume { unfinished }) = taken {
         if cluster.contents != DirectoryContents::Cluster {
             let volume = identity
@@ -131,16 +139,18 @@ pub fn client_config(
 }
 
 pub fn load_identity(settings: &AttachSettings) -> Result<ComputeIdentity> {
-    let failed = |error: pgdata::PgdataError| Failure::new(error.to_string());
-    if let Some(identity) = ComputeIdentity::load(&settings.pgdata).map_err(failed)? {
-        // A copy of another compute's directory has a new identity, which it keeps from now on.
-        if identity.last_held_epoch == 0 {
-            identity.save(&settings.pgdata).map_err(failed)?;
-        }
-        return Ok(identity);
+    ComputeIdentity::establish(&settings.pgdata).map_err(|error| Failure::new(error.to_string()))
+}
+
+/// Notes that the nodes may get a later epoch than the directory, in case the machine fails before that is recorded.
+fn begin_attach(settings: &AttachSettings) -> Result<ComputeIdentity> {
+    let mut identity = load_identity(settings)?;
+    if identity.last_held_epoch != 0 && !identity.unfinished_attaches.contains(&identity.compute) {
+        identity.unfinished_attaches.push(identity.compute);
+        identity
+            .save(&settings.pgdata)
+            .map_err(|error| Failure::new(error.to_string()))?;
     }
-    let identity = ComputeIdentity::new(None);
-    identity.save(&settings.pgdata).map_err(failed)?;
     Ok(identity)
 }
 

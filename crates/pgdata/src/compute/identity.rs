@@ -1,6 +1,11 @@
-//! `compute.json`: the identity by which a volume knows a directory, across all restarts of its server.
+//! `compute.json`: the identity by which a volume knows a directory, across restarts of its server.
+//!
+//! A compute does not wait for its own lease, because the lock file proves that its last server is dead. That holds only for
+//! one file system under one running kernel. So a directory gets a new ID in another boot or on another device, where it cannot
+//! be told from a disk snapshot.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -8,6 +13,8 @@ use types::{ComputeId, VolumeId};
 
 use crate::durable_file::{identity_of, load_json, to_json, write_durably};
 use crate::{OWN_DIRECTORY, PgdataError};
+
+pub(super) const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// One compute directory's identity.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -22,6 +29,12 @@ pub struct ComputeIdentity {
     /// The identity of the directory for which the file was written. Empty in files of earlier versions.
     #[serde(default)]
     directory: String,
+    /// The boot and the device in which the file was written. Empty in files of earlier versions.
+    #[serde(default)]
+    place: String,
+    /// The IDs under which attaches have begun since `last_held_epoch` was recorded. They may have taken later epochs.
+    #[serde(default)]
+    pub unfinished_attaches: Vec<ComputeId>,
 }
 
 impl ComputeIdentity {
@@ -32,6 +45,8 @@ impl ComputeIdentity {
             volume,
             last_held_epoch: 0,
             directory: String::new(),
+            place: String::new(),
+            unfinished_attaches: Vec::new(),
         }
     }
 
@@ -55,6 +70,29 @@ impl ComputeIdentity {
         }))
     }
 
+    /// Returns the identity for a server that starts in the directory, and saves it if it is new. With a new ID, the directory
+    /// keeps its last epoch, so an outdated snapshot counts as superseded by its original.
+    ///
+    /// # Errors
+    /// If the file is damaged, or cannot be read or written.
+    pub fn establish(pgdata: &Path) -> Result<ComputeIdentity, PgdataError> {
+        let mut identity = ComputeIdentity::load(pgdata)?.unwrap_or_else(|| ComputeIdentity::new(None));
+        if !identity.is_in_same_place(pgdata) {
+            identity.compute = ComputeId::random();
+        }
+        let place = place_of(pgdata)?;
+        if identity.place != place {
+            identity.place = place;
+            identity.save(pgdata)?;
+        }
+        Ok(identity)
+    }
+
+    /// Whether the ID was drawn in this boot and on this device, as far as the file says.
+    pub fn is_in_same_place(&self, pgdata: &Path) -> bool {
+        self.place.is_empty() || place_of(pgdata).is_ok_and(|place| place == self.place)
+    }
+
     /// Saves the identity durably. Creates the directory `pg_quorum` if it does not exist.
     ///
     /// # Errors
@@ -65,10 +103,18 @@ impl ComputeIdentity {
         let path = path(pgdata);
         let identity = ComputeIdentity {
             directory: identity_of(pgdata).map_err(PgdataError::io(pgdata))?,
+            place: place_of(pgdata)?,
             ..self.clone()
         };
         write_durably(&path, &to_json(&path, &identity)?)
     }
+}
+
+fn place_of(pgdata: &Path) -> Result<String, PgdataError> {
+    let device = fs::metadata(pgdata).map_err(PgdataError::io(pgdata))?.dev();
+    // A sandbox may hide /proc/sys.
+    let boot = fs::read_to_string(BOOT_ID).unwrap_or_default();
+    Ok(format!("boot {}, device {device:x}", boot.trim()))
 }
 
 fn path(pgdata: &Path) -> PathBuf {

@@ -12,13 +12,13 @@ use std::path::PathBuf;
 
 use types::VolumeId;
 
+use super::identity::BOOT_ID;
 use super::mark_tablespace;
 use crate::durable_file::remove_durably;
 use crate::{Failure, Layout, OWN_DIRECTORY, Result, read_directory};
 
 const PRESENCE_TABLE: &str = "presence";
 const NOTE: &str = "whole_since_boot";
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// A data directory whose migration is not finished.
 #[derive(Debug)]
