@@ -87,7 +87,7 @@ pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
             replacement,
         }));
     }
-    // SAFETY: with BIND_NOW, the loader has already stored the addresses of these C library functions there. `open`
+    // SAFETY: `import_slots` has returned the addresses of these C library functions. `open`
     // takes its variadic third argument in the same register as an ordinary one (System V x86-64, AArch64 Linux).
     let originals = unsafe {
         Originals {

@@ -44,7 +44,7 @@ const REFUSED: [(&str, &str); 4] = [
 /// The server does not import `dlopen`.
 pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
     let (slots, held) = program.import_slots("dlopen")?;
-    // SAFETY: with BIND_NOW, the loader has already stored the address of the C library's function there.
+    // SAFETY: `import_slots` has returned the address of the C library's function.
     let original = unsafe { std::mem::transmute::<usize, Dlopen>(held) };
     let _ = ORIGINAL.set(original);
     let patch = |slot| Patch {

@@ -1,17 +1,17 @@
 //! The main program's image in memory: its ELF file, its load address, and the words that may be changed.
 //!
 //! The file is mapped through `/proc/self/exe`, so that a package upgrade under a running server cannot mix two binaries.
-//! Nothing here changes memory; [`super::patch`] does.
+//! The only change made here is one that the loader would make later: binding an import. [`super::patch`] makes the others.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::ops::Range;
 
-use goblin::elf::program_header::{PT_GNU_RELRO, PT_PHDR};
+use goblin::elf::program_header::{PT_LOAD, PT_PHDR, ProgramHeader};
 use goblin::elf::{Elf, header, reloc};
 use memmap2::Mmap;
 
-use super::patch::Patch;
+use super::patch::{self, Patch, PatchError};
 
 /// The server's program is not as expected. Any of these errors is a FATAL at the server's start.
 #[derive(Debug, thiserror::Error)]
@@ -32,14 +32,20 @@ pub enum ElfError {
     Builtin(u32),
     #[error("the server's import slots for \"{0}\" differ")]
     ImportsDiffer(&'static str),
+    #[error("the server's own address for \"{0}\" hides the C library's; link it with -pie")]
+    ImportHidden(&'static str),
+    #[error(transparent)]
+    Bind(#[from] PatchError),
     #[error("{0} was found {1} times in the server's memory instead of once")]
     TableCount(&'static str, usize),
 }
 
 /// The parsed main program.
 pub struct MainProgram {
-    /// Runtime addresses of the part that the loader protected after relocation.
-    relro: Range<usize>,
+    /// Runtime addresses of the segments with code.
+    code: Vec<Range<usize>>,
+    /// Runtime addresses of the segments that may have constant tables of pointers.
+    tables: Vec<Range<usize>>,
     imports: Vec<ImportSlot>,
 }
 
@@ -62,20 +68,15 @@ impl MainProgram {
         let headers = elf.program_headers.iter().find(|header| header.p_type == PT_PHDR);
         let headers = headers.ok_or(ElfError::Missing("PT_PHDR program header"))?;
         let bias = headers_at.wrapping_sub(address(headers.p_vaddr));
-        let relro = elf
-            .program_headers
-            .iter()
-            .find(|header| header.p_type == PT_GNU_RELRO);
-        let relro = relro.ok_or(ElfError::Missing("PT_GNU_RELRO program header"))?;
-        let start = bias.wrapping_add(address(relro.p_vaddr));
         Ok(MainProgram {
-            relro: start..start + address(relro.p_memsz),
+            code: segments(&elf, bias, ProgramHeader::is_executable),
+            tables: table_segments(&elf, bias),
             imports: imports(&elf, bias)?,
         })
     }
 
-    /// The addresses of the words through which the program calls the imported function `name`, and the value that they
-    /// hold now. There is at least one word, and all hold the same value.
+    /// The addresses of the words through which the program calls the imported function `name`, and that function's
+    /// address. There is at least one word, and all hold the address, even if the program was linked for lazy binding.
     ///
     /// # Errors
     /// The program does not import the function, or its slots differ.
@@ -90,11 +91,33 @@ impl MainProgram {
         let first = *slots.first().ok_or(ElfError::Import(name))?;
         // SAFETY: relocation slots of the main program are mapped, aligned, initialized words.
         let held = |slot: usize| unsafe { (slot as *const usize).read() };
+        for &slot in slots.iter().filter(|slot| self.is_code(held(**slot))) {
+            // The loader's stub is no use as the original function: its first call would overwrite the replacement.
+            patch::apply(&[Patch {
+                slot,
+                expected: held(slot),
+                replacement: self.resolve(name)?,
+            }])?;
+        }
         let target = held(first);
         if target == 0 || slots.iter().any(|slot| held(*slot) != target) {
             return Err(ElfError::ImportsDiffer(name));
         }
         Ok((slots, target))
+    }
+
+    fn is_code(&self, address: usize) -> bool {
+        self.code.iter().any(|segment| segment.contains(&address))
+    }
+
+    /// The address to which the loader would bind an import.
+    fn resolve(&self, name: &'static str) -> Result<usize, ElfError> {
+        let function = exported(&CString::new(name).map_err(|_| ElfError::Import(name))?)?;
+        // If code at a fixed position takes a function's address, its stub stands for the function in all libraries.
+        if self.is_code(function) {
+            return Err(ElfError::ImportHidden(name));
+        }
+        Ok(function)
     }
 
     /// The patches that make the program call `replacement` in place of the imported function `name`.
@@ -111,13 +134,17 @@ impl MainProgram {
         Ok(slots.into_iter().map(patch).collect())
     }
 
-    /// The runtime address of the one place in the protected part that holds `words`.
+    /// The runtime address of the one place among the program's constants that holds `words`.
     ///
     /// # Errors
     /// There is no such place, or more than one.
     pub fn find_constant(&self, what: &'static str, words: &[usize]) -> Result<usize, ElfError> {
-        // SAFETY: the loader has mapped this part of the main program.
-        unsafe { find_words(self.relro.clone(), what, words) }
+        // SAFETY: the loader has mapped these parts of the main program.
+        let places = self
+            .tables
+            .iter()
+            .flat_map(|segment| unsafe { places_of(segment.clone(), words) });
+        only_place(what, &places.collect::<Vec<_>>())
     }
 }
 
@@ -128,24 +155,35 @@ impl MainProgram {
 ///
 /// # Safety
 /// `memory` must be readable, and the process must have one thread.
+#[cfg(not(feature = "pg15"))]
 pub unsafe fn find_words(
     memory: Range<usize>,
     what: &'static str,
     words: &[usize],
 ) -> Result<usize, ElfError> {
+    // SAFETY: guaranteed by the caller.
+    only_place(what, &unsafe { places_of(memory, words) })
+}
+
+/// # Safety
+/// `memory` must be readable, and the process must have one thread.
+unsafe fn places_of(memory: Range<usize>, words: &[usize]) -> Vec<usize> {
     let start = memory.start.next_multiple_of(size_of::<usize>());
-    let count = (memory.end - start) / size_of::<usize>();
+    let count = memory.end.saturating_sub(start) / size_of::<usize>();
     // SAFETY: guaranteed by the caller.
     let memory = unsafe { std::slice::from_raw_parts(start as *const usize, count) };
-    let matches: Vec<usize> = memory
+    memory
         .windows(words.len())
         .enumerate()
         .filter(|(_, window)| *window == words)
         .map(|(index, _)| start + index * size_of::<usize>())
-        .collect();
-    match matches[..] {
+        .collect()
+}
+
+fn only_place(what: &'static str, places: &[usize]) -> Result<usize, ElfError> {
+    match *places {
         [one] => Ok(one),
-        _ => Err(ElfError::TableCount(what, matches.len())),
+        _ => Err(ElfError::TableCount(what, places.len())),
     }
 }
 
@@ -160,6 +198,27 @@ pub fn exported(name: &CStr) -> Result<usize, ElfError> {
         return Err(ElfError::Symbol(name.to_string_lossy().into_owned()));
     }
     Ok(address as usize)
+}
+
+/// The runtime addresses of the initialized parts of the chosen segments.
+fn segments(elf: &Elf<'_>, bias: usize, is_chosen: impl Fn(&ProgramHeader) -> bool) -> Vec<Range<usize>> {
+    let range = |segment: &ProgramHeader| {
+        let start = bias.wrapping_add(address(segment.p_vaddr));
+        start..start + address(segment.p_filesz)
+    };
+    elf.program_headers
+        .iter()
+        .filter(|segment| segment.p_type == PT_LOAD && is_chosen(segment))
+        .map(range)
+        .collect()
+}
+
+/// In a position-independent program, the loader writes all pointers. In any other, they may be among the read-only data.
+fn table_segments(elf: &Elf<'_>, bias: usize) -> Vec<Range<usize>> {
+    let is_fixed = elf.header.e_type == header::ET_EXEC;
+    segments(elf, bias, |segment| {
+        segment.is_read() && (is_fixed || segment.is_write())
+    })
 }
 
 fn imports(elf: &Elf<'_>, bias: usize) -> Result<Vec<ImportSlot>, ElfError> {
@@ -182,4 +241,45 @@ fn imports(elf: &Elf<'_>, bias: usize) -> Result<Vec<ImportSlot>, ElfError> {
 
 fn address(value: u64) -> usize {
     usize::try_from(value).expect("addresses of the running program fit into a usize")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    const PROGRAM: &str =
+        "void one(void) {} void two(void) {} void (*const table[])(void) = {one, 0, two}; int main(void) {}";
+
+    #[test]
+    fn a_constant_table_is_in_the_searched_segments_however_the_program_is_linked() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("a.c"), PROGRAM).unwrap();
+        for flags in [
+            "-fpie -pie",
+            "-fpie -pie -z norelro",
+            "-fno-pie -no-pie",
+            "-fno-pie -no-pie -z noseparate-code",
+        ] {
+            let mut compiler = Command::new("cc");
+            compiler
+                .current_dir(directory.path())
+                .arg("a.c")
+                .args(flags.split(' '));
+            assert!(compiler.status().unwrap().success());
+            let file = std::fs::read(directory.path().join("a.out")).unwrap();
+            let elf = Elf::parse(&file).unwrap();
+            let table = elf
+                .syms
+                .iter()
+                .find(|symbol| elf.strtab.get_at(symbol.st_name) == Some("table"));
+            let table = address(table.unwrap().st_value);
+            assert!(
+                table_segments(&elf, 0)
+                    .iter()
+                    .any(|segment| segment.contains(&table)),
+                "{flags}"
+            );
+        }
+    }
 }
