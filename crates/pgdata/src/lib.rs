@@ -7,6 +7,7 @@
 //! PGDATA/pg_quorum/compute.json   the identity by which the volume knows this directory
 //! PGDATA/pg_quorum/attach.json    the running epoch, written by attach, read by the link worker
 //! PGDATA/pg_quorum/import.json    the state of the cluster that is being imported
+//! PGDATA/pg_quorum/unlogged.json  the files of unlogged relations that a clean stop has synced
 //! PGDATA/pg_quorum/force          one-shot: the next attach takes the volume by force
 //! PGDATA/pg_quorum/set_aside/     files of earlier runs that are being removed
 //! PGDATA/pg_quorum/tablespaces/   the tablespaces of a replica, unless they have another disk
@@ -30,9 +31,9 @@ mod version;
 mod write;
 
 pub use compute::{
-    ComputeIdentity, DirectoryContents, ImportNote, LegacyDirectory, become_replica, become_writer,
-    clear_force, is_forced, load_attachment, mark_tablespace, place_tripwire, request_force, save_attachment,
-    starts_as_replica, update_attachment,
+    ComputeIdentity, DirectoryContents, ImportNote, LegacyDirectory, UnloggedFiles, become_replica,
+    become_writer, clear_force, is_forced, load_attachment, mark_tablespace, place_tripwire, request_force,
+    save_attachment, starts_as_replica, update_attachment, was_attached,
 };
 pub use create::{
     AuthMethod, NewDirectory, NewDirectoryError, OrdinaryDirectory, ReplicaSettings, create_directory,

@@ -10,6 +10,7 @@ use client::{
 };
 use pgdata::{
     self, Builder, Built, Failure, Files, Keep, Layout, OldFiles, Opening, Result, TablespacePlace,
+    UnloggedFiles,
 };
 use types::{BLOCK_SIZE, Lsn};
 use wal::{ClusterState, ControlFile, RawRecord};
@@ -95,7 +96,13 @@ pub async fn open_volume(
         };
         stages.end("the replica's pages");
     }
-    if image.left == Left::All {
+    if image.built.reset_relations > 0 {
+        reporter.log(format!(
+            "{} unlogged relations begin empty",
+            image.built.reset_relations
+        ));
+    }
+    if matches!(image.left, Left::All | Left::UnloggedTables) {
         control.set_unlogged_lsn(last_run.control.unlogged_lsn());
     }
     pgdata::make_readable(&layout, &control)?;
@@ -138,6 +145,7 @@ pub enum Left {
     Nothing,
     OfACrash(Kept),
     OfAReplica { in_files: u64, from_buffers: u64 },
+    UnloggedTables,
     All,
 }
 
@@ -158,6 +166,7 @@ impl std::fmt::Display for Left {
                 "{} of the replica's pages are kept ({from_buffers} from shared buffers)",
                 in_files + from_buffers
             ),
+            Left::UnloggedTables => f.write_str("no local pages, but unlogged tables are kept"),
             Left::All => f.write_str("local pages are kept"),
         }
     }
@@ -198,10 +207,12 @@ pub async fn build_directory(
                 let keep = match last_run.keep {
                     Keep::Pages if was_stopped_here => Keep::Everything,
                     Keep::Statistics if !was_stopped_here => Keep::Nothing,
+                    Keep::Statistics if are_unlogged_synced(layout, last_record_lsn) => Keep::UnloggedTables,
                     other => other,
                 };
                 files = match keep {
                     Keep::Pages => Files::OfACrash,
+                    Keep::UnloggedTables => Files::Unlogged,
                     keep if keep.keeps_files() => Files::All,
                     _ => Files::None,
                 };
@@ -233,7 +244,8 @@ pub async fn build_directory(
     let built = builder.finish()?;
     stages.end("files");
     let left = match files {
-        Files::None => Left::Nothing,
+        Files::Unlogged if built.reset_relations == 0 => Left::UnloggedTables,
+        Files::None | Files::Unlogged => Left::Nothing,
         Files::OfACrash => Left::OfACrash(keep_pages(&built, last_run, lsn)?),
         Files::All => Left::All,
     };
@@ -243,6 +255,10 @@ pub async fn build_directory(
         last_record_lsn,
         left,
     })
+}
+
+fn are_unlogged_synced(layout: &Layout, checkpoint: Lsn) -> bool {
+    UnloggedFiles::load(layout).is_some_and(|files| files.checkpoint == checkpoint)
 }
 
 /// Keeps the cached pages that a crash has left. The volume's log ends at `end`.

@@ -18,6 +18,8 @@
 //! After a crash, the chunks that were not written after the cut are kept. When their pages are read, a segment is
 //! asked which of them the log has changed since the last checkpoint (`crate::cache`, module `kept`, has the proof).
 //!
+//! Without the note, only the unlogged tables of a clean stop are kept, which were synced (`clean_stop`).
+//!
 //! A replica's note has no epoch, and serves only its takeover (`replica_pages`).
 //!
 //! A cluster that has just been imported is good, too: it was stopped cleanly, and the volume was made from its files.
@@ -25,7 +27,7 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
-use pgdata::{Built, Failure, FileSystems, Layout, Result};
+use pgdata::{Built, Failure, FileSystems, Layout, Result, UnloggedFiles};
 use serde::{Deserialize, Serialize};
 use types::{ForkNumber, RelFork};
 use wal::ClusterState;
@@ -88,6 +90,12 @@ pub fn note_replica(layout: &Layout, reporter: &Reporter) {
 pub fn is_replica_whole(layout: &Layout) -> bool {
     let note = read_note().filter(|note| note.epoch.is_none() && presence_file::table().is_usable());
     note.is_some_and(|note| FileSystems::of(layout).is_ok_and(|now| now.are_those_of(&note.file_systems)))
+}
+
+/// Whether the files are a writer's, and no write to them is known to be lost.
+pub fn is_writer_whole(layout: &Layout) -> bool {
+    let note = read_note().filter(|note| note.epoch.is_some() && presence_file::table().is_usable());
+    note.is_some_and(|note| FileSystems::of(layout).is_ok_and(|now| now.agree_with(&note.file_systems)))
 }
 
 fn write_note(layout: &Layout, number: Option<u64>) -> std::io::Result<()> {
@@ -170,7 +178,12 @@ pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) ->
             table.set_write_out_due(has_crashed);
             return Some(epoch);
         }
-        Ok(true) => write_out::failure_message(lost_with),
+        Ok(true) => {
+            if let Err(failure) = UnloggedFiles::forget(layout) {
+                reporter.log(failure.message);
+            }
+            write_out::failure_message(lost_with)
+        }
         Ok(false) => "it is not certain that their file systems have stayed mounted".to_owned(),
         Err(error) => format!("a file system may have lost some of them: {error}"),
     };

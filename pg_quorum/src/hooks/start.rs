@@ -175,7 +175,10 @@ fn create_wakeups() {
 /// Opens the presence table that the last run has left. The attach decides whether it is still valid.
 fn open_presence() {
     match presence_file::open(&config::data_directory()) {
-        Ok(Lifetime::Boot) => {}
+        Ok(Lifetime::Boot { is_new: true }) if pgdata::was_attached(&config::data_directory()) => pgrx::log!(
+            "pg_quorum: the local page cache begins empty, because /dev/shm has no presence table for this directory, as after a restart of the machine or the container"
+        ),
+        Ok(Lifetime::Boot { .. }) => {}
         Ok(Lifetime::Server(reason)) => pgrx::log!(
             "pg_quorum: the local page cache will be empty after each start of the server, because its presence table cannot be kept in /dev/shm: {reason}"
         ),

@@ -65,8 +65,8 @@ static MAPPED: OnceLock<Mapped> = OnceLock::new();
 /// The lifetime of the table.
 #[derive(Debug)]
 pub enum Lifetime {
-    /// Until the machine restarts.
-    Boot,
+    /// Until the machine or the container restarts.
+    Boot { is_new: bool },
     /// Until the server's processes end, because of this error.
     Server(io::Error),
 }
@@ -78,10 +78,13 @@ pub enum Lifetime {
 /// There is not enough memory.
 pub fn open(pgdata: &Path) -> io::Result<Lifetime> {
     if MAPPED.get().is_some() {
-        return Ok(Lifetime::Boot);
+        return Ok(Lifetime::Boot { is_new: false });
     }
     let (file, lifetime) = match open_shared(pgdata) {
-        Ok(file) => (file, Lifetime::Boot),
+        Ok(file) => {
+            let is_new = file.metadata()?.len() == 0;
+            (file, Lifetime::Boot { is_new })
+        }
         Err(error) => {
             let file = memfd_create("pg_quorum presence", MemfdFlags::CLOEXEC)?;
             (File::from(file), Lifetime::Server(error))

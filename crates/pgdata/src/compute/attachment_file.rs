@@ -12,6 +12,11 @@ fn path(pgdata: &Path) -> PathBuf {
     pgdata.join(OWN_DIRECTORY).join("attach.json")
 }
 
+/// Whether a server has ever attached in the directory.
+pub fn was_attached(pgdata: &Path) -> bool {
+    path(pgdata).exists()
+}
+
 /// Loads the attachment. `None` if the directory was never attached.
 ///
 /// # Errors

@@ -8,8 +8,9 @@ mod legacy;
 mod role;
 mod tablespace_mark;
 mod tripwire;
+mod unlogged;
 
-pub use attachment_file::{load_attachment, save_attachment, update_attachment};
+pub use attachment_file::{load_attachment, save_attachment, update_attachment, was_attached};
 pub use contents::{DirectoryContents, ImportNote};
 pub use force::{clear_force, is_forced, request_force};
 pub use identity::ComputeIdentity;
@@ -18,3 +19,4 @@ pub use role::{become_replica, become_writer, starts_as_replica};
 pub use tablespace_mark::mark_tablespace;
 pub(crate) use tablespace_mark::{is_marked, unlink_former_user};
 pub use tripwire::place_tripwire;
+pub use unlogged::UnloggedFiles;

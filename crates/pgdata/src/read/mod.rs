@@ -8,4 +8,5 @@ mod walk;
 pub use relation_names::RelationName;
 pub use stopped_cluster::{StoppedCluster, stopped_cluster};
 pub(crate) use wal_files::for_each_wal_piece;
+pub(crate) use walk::database_directories;
 pub use walk::{for_each_fork, measure, walk};

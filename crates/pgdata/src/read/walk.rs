@@ -87,7 +87,7 @@ fn tablespaces(layout: &Layout) -> Result<Vec<(u32, PathBuf)>> {
     numbered_entries(&layout.join("pg_tblspc"))
 }
 
-fn database_directories(layout: &Layout) -> Result<Vec<(DatabaseKey, PathBuf)>> {
+pub(crate) fn database_directories(layout: &Layout) -> Result<Vec<(DatabaseKey, PathBuf)>> {
     let key = |spc, db| DatabaseKey { spc, db };
     let mut directories = vec![(key(GLOBAL_TABLESPACE, 0), layout.join("global"))];
     for (db, path) in numbered_entries(&layout.join("base"))? {

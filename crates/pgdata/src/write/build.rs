@@ -22,7 +22,7 @@ use super::clear::{read_directory, remove_tree, set_aside_private_tablespaces, u
 use super::private_tablespace;
 use super::reconcile::{self, Tablespace};
 use super::state_files::{Origin, origins_to_file, with_crc};
-use crate::compute::{is_marked, mark_tablespace, unlink_former_user};
+use crate::compute::{UnloggedFiles, is_marked, mark_tablespace, unlink_former_user};
 use crate::failure::{Failure, Result};
 use crate::layout::{BLOCKS_PER_FILE, Layout, SLRU_PAGES_PER_FILE};
 use crate::parallel;
@@ -49,6 +49,8 @@ pub enum Files {
     OfACrash,
     /// The files of relations and of transaction state, as the volume has them. Their items are only counted.
     All,
+    /// Files of relations, of which only the [`UnloggedFiles`] can be trusted.
+    Unlogged,
 }
 
 /// Builds a directory from the items of a compute image, which may come in any order.
@@ -81,6 +83,8 @@ pub struct Built {
     pub forks: usize,
     pub databases: usize,
     pub prepared_transactions: usize,
+    /// The number of unlogged relations that have been reset.
+    pub reset_relations: usize,
     /// Forks whose pages come from the volume, with their lengths in blocks. This excludes unlogged relations, which
     /// have been reset, and init forks, which are complete.
     pub paged_forks: Vec<(RelFork, u32)>,
@@ -185,12 +189,25 @@ impl<'a> Builder<'a> {
         let mut paged_forks = self.forks.clone();
         paged_forks.retain(|(fork, _)| is_paged(fork));
         let mut found_blocks = Vec::new();
+        let mut reset = unlogged.clone();
         match self.files {
-            Files::All => self.mark_locations()?,
+            Files::All => {
+                reset.clear();
+                self.mark_locations()?;
+            }
             Files::None => self.make_files(&unlogged)?,
-            Files::OfACrash => found_blocks = self.reconcile_files(&unlogged, &paged_forks)?,
+            Files::OfACrash | Files::Unlogged => {
+                self.reconcile_tablespaces()?;
+                if self.files == Files::Unlogged
+                    && UnloggedFiles::load(self.layout).is_some_and(|files| files.are_complete(self.layout))
+                {
+                    reset.clear();
+                }
+                found_blocks = self.reconcile_files(&unlogged, &reset, &paged_forks)?;
+            }
         }
         Ok(Built {
+            reset_relations: reset.len(),
             forks: self.forks.len(),
             paged_forks,
             found_blocks,
@@ -244,11 +261,22 @@ impl<'a> Builder<'a> {
         self.write_small_files(unlogged)
     }
 
-    /// Brings the files left by a crash in line with the volume. Returns how many blocks of each of `paged_forks` there
+    fn reconcile_tablespaces(&self) -> Result<()> {
+        for tablespace in &self.tablespaces {
+            keep_tablespace(self.layout, &self.place, tablespace)?;
+        }
+        if let TablespacePlace::AsRecorded(id) = &self.place {
+            reconcile::remove_tablespaces(self.layout, &self.tablespaces, *id)?;
+        }
+        set_aside_private_tablespaces(self.layout)
+    }
+
+    /// Brings the files of the last run in line with the volume. Returns how many blocks of each of `paged_forks` there
     /// were.
     fn reconcile_files(
         &self,
         unlogged: &HashSet<RelFileNode>,
+        reset: &HashSet<RelFileNode>,
         paged_forks: &[(RelFork, u32)],
     ) -> Result<Vec<u32>> {
         let volume = reconcile::Volume {
@@ -256,14 +284,11 @@ impl<'a> Builder<'a> {
             forks: &self.forks,
             unlogged,
         };
-        for tablespace in &self.tablespaces {
-            keep_tablespace(self.layout, &self.place, tablespace)?;
+        if self.files == Files::Unlogged {
+            reconcile::remove_all_but(self.layout, &volume, &self.tablespaces, &(unlogged - reset))?;
+        } else {
+            reconcile::remove_others(self.layout, &volume, &self.tablespaces)?;
         }
-        if let TablespacePlace::AsRecorded(id) = &self.place {
-            reconcile::remove_tablespaces(self.layout, &self.tablespaces, *id)?;
-        }
-        set_aside_private_tablespaces(self.layout)?;
-        reconcile::remove_others(self.layout, &volume, &self.tablespaces)?;
         for database in &self.databases {
             make_database(self.layout, database)?;
         }
@@ -275,7 +300,7 @@ impl<'a> Builder<'a> {
         {
             make_fork(self.layout, *fork, *blocks)?;
         }
-        self.write_small_files(unlogged)?;
+        self.write_small_files(reset)?;
         Ok(found)
     }
 

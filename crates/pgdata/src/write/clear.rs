@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::private_tablespace;
 use super::slru_placeholders::is_placeholder;
 use crate::OWN_DIRECTORY;
-use crate::compute::is_marked;
+use crate::compute::{UnloggedFiles, is_marked};
 use crate::failure::{Failure, Result};
 use crate::layout::{DIRECTORIES, Layout, parse_number};
 use crate::parallel;
@@ -37,6 +37,8 @@ pub enum Keep {
     Everything,
     /// Like [`Keep::Everything`], after the cluster has just been imported.
     ImportedFiles,
+    /// The statistics, and the unlogged relations that a clean stop has synced. The builder removes the other relations' files.
+    UnloggedTables,
 }
 
 impl Keep {
@@ -83,7 +85,10 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
     if keep.keeps_files() {
         return empty_wal(layout);
     }
-    let keeps_relations = keep == Keep::Pages;
+    if keep != Keep::UnloggedTables {
+        UnloggedFiles::forget(layout)?;
+    }
+    let keeps_relations = matches!(keep, Keep::Pages | Keep::UnloggedTables);
     if old_files == OldFiles::SetAside {
         set_aside_old_files(layout, keeps_relations)?;
     }
@@ -100,7 +105,7 @@ pub fn clear(layout: &Layout, keep: Keep, old_files: OldFiles, volume: VolumeId)
         empty_directory(&layout.join(directory), &[])?;
     }
     empty_wal(layout)?;
-    if keep != Keep::Statistics {
+    if !matches!(keep, Keep::Statistics | Keep::UnloggedTables) {
         empty_directory(&layout.join("pg_stat"), &[])?;
     }
     remove_file(&layout.join("pg_logical/replorigin_checkpoint"))

@@ -54,8 +54,32 @@ impl Volume<'_> {
 
 /// Removes the files that the volume does not have. The links of the remaining tablespaces are not changed.
 pub fn remove_others(layout: &Layout, volume: &Volume<'_>, tablespaces: &[Tablespace]) -> Result<()> {
-    let folders = volume.folders();
     let forks: HashMap<RelFork, u32> = volume.forks.iter().copied().collect();
+    retain(layout, volume, tablespaces, &|folder, name| {
+        is_relation_file(folder, name, &forks, volume.unlogged)
+    })
+}
+
+/// Like [`remove_others`], but keeps all files of the relations in `kept`, and none of the others.
+pub fn remove_all_but(
+    layout: &Layout,
+    volume: &Volume<'_>,
+    tablespaces: &[Tablespace],
+    kept: &HashSet<RelFileNode>,
+) -> Result<()> {
+    retain(layout, volume, tablespaces, &|DatabaseKey { spc, db }, name| {
+        let rel = parse_relation_file_name(name).map(|file| file.rel);
+        rel.is_some_and(|rel| kept.contains(&RelFileNode { spc, db, rel }))
+    })
+}
+
+fn retain(
+    layout: &Layout,
+    volume: &Volume<'_>,
+    tablespaces: &[Tablespace],
+    is_kept: &dyn Fn(DatabaseKey, &str) -> bool,
+) -> Result<()> {
+    let folders = volume.folders();
     let mut others = Vec::new();
     let spaces = tablespaces.iter().map(|tablespace| tablespace.spc);
     for spc in spaces.chain([DEFAULT_TABLESPACE]) {
@@ -71,7 +95,7 @@ pub fn remove_others(layout: &Layout, volume: &Volume<'_>, tablespaces: &[Tables
         }
     }
     for folder in &folders {
-        others_in_folder(layout, *folder, &forks, volume.unlogged, &mut others)?;
+        others_in_folder(layout, *folder, is_kept, &mut others)?;
     }
     parallel::for_each(&others, |path| remove_tree(path))
 }
@@ -79,8 +103,7 @@ pub fn remove_others(layout: &Layout, volume: &Volume<'_>, tablespaces: &[Tables
 fn others_in_folder(
     layout: &Layout,
     folder: DatabaseKey,
-    forks: &HashMap<RelFork, u32>,
-    unlogged: &HashSet<RelFileNode>,
+    is_kept: &dyn Fn(DatabaseKey, &str) -> bool,
     others: &mut Vec<PathBuf>,
 ) -> Result<()> {
     let files = match folder.spc {
@@ -97,7 +120,7 @@ fn others_in_folder(
         let name = entry.file_name();
         let is_wanted = name
             .to_str()
-            .is_some_and(|name| files.contains(&name) || is_relation_file(folder, name, forks, unlogged));
+            .is_some_and(|name| files.contains(&name) || is_kept(folder, name));
         if !is_wanted {
             others.push(entry.path());
         }

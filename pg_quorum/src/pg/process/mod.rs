@@ -1,5 +1,6 @@
 //! The postmaster, its helpers and its background workers.
 
+pub mod exit;
 pub mod fork;
 pub mod listeners;
 pub mod postmaster_death;
