@@ -29,7 +29,7 @@ static TLS_KEY_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>
 static TOKEN_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static SHUTDOWN_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(30);
 static REPLACE_AFTER_S: GucSetting<i32> = GucSetting::<i32>::new(600);
-static ATTACH_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(60);
+static ATTACH_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(0);
 static MIN_BULK_RATE_MB: GucSetting<i32> = GucSetting::<i32>::new(2);
 static MAX_UNSHIPPED_MB: GucSetting<i32> = GucSetting::<i32>::new(256);
 static MAX_UNINDEXED_MB: GucSetting<i32> = GucSetting::<i32>::new(32);
@@ -177,9 +177,9 @@ pub fn define() {
     GucRegistry::define_int_guc(
         c"pg_quorum.attach_timeout",
         c"How long a starting server tries to reach enough storage nodes.",
-        c"After that, the start fails with a message that names the nodes.",
+        c"After that, the start fails with a message that names the nodes. 0 means one minute for a directory's first start, and no limit afterwards.",
         &ATTACH_TIMEOUT_S,
-        1,
+        0,
         86_400,
         GucContext::Postmaster,
         GucFlags::UNIT_S,
@@ -364,8 +364,9 @@ pub fn stale_reads_timeout() -> Option<Duration> {
     (seconds > 0).then(|| Duration::from_secs(seconds))
 }
 
-pub fn attach_timeout() -> Duration {
-    Duration::from_secs(u64::try_from(ATTACH_TIMEOUT_S.get()).unwrap_or(1))
+pub fn attach_timeout() -> Option<Duration> {
+    let seconds = u64::try_from(ATTACH_TIMEOUT_S.get()).ok()?;
+    (seconds > 0).then(|| Duration::from_secs(seconds))
 }
 
 /// Returns how many pages the local page cache may hold. `None`: as many as the disk has room for.

@@ -5,9 +5,8 @@
 //! volume (`open_replica`). A replica that takes over attaches as a writer, and a writer that finds the volume taken
 //! attaches as a replica if it can.
 //!
-//! A requested start fails if the nodes cannot be reached within `pg_quorum.attach_timeout`. The crash restart of a
-//! running server waits for its nodes as long as it takes, because no operator is watching it who would start the
-//! server again.
+//! An attach waits for its nodes as long as it takes, because after a crash or a power failure no operator is watching who
+//! would start the server again. Only a directory's first start gives up, and any start if `pg_quorum.attach_timeout` is set.
 //!
 //! ```text
 //!  postmaster                       child                                   nodes
@@ -63,9 +62,9 @@ use report::Report;
 pub use takeovers::{has_takeover_failed, is_takeover_suspended};
 pub use warm::{pass_on_note, renew_note};
 
-/// How long one attempt of a crash restart waits for the nodes. Each attempt logs what it is waiting for.
+/// How long one attempt waits for the nodes. Each attempt logs what it is waiting for.
 const RESTART_ATTEMPT: Duration = Duration::from_mins(1);
-/// How long to pause between two attempts of a crash restart.
+/// How long to pause between two attempts.
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why the server attaches.
@@ -118,7 +117,7 @@ impl AttachSettings {
             tls: tls.map_err(|error| Failure::new(error.to_string()))?,
             token: crate::settings::token_file(),
             patience: match occasion {
-                Occasion::Start => crate::settings::attach_timeout(),
+                Occasion::Start => crate::settings::attach_timeout().unwrap_or(RESTART_ATTEMPT),
                 Occasion::CrashRestart => RESTART_ATTEMPT,
             },
             max_prepared_transactions: config::get_number("max_prepared_transactions"),
@@ -150,6 +149,8 @@ pub fn attach(occasion: Occasion) {
 fn attach_in_any_role(occasion: Occasion) -> Result<()> {
     let pgdata = server::data_directory();
     let mut takes_over = shared::take_takeover_order();
+    let waits_for_nodes = occasion == Occasion::CrashRestart
+        || crate::settings::attach_timeout().is_none() && pgdata::was_attached(&pgdata);
     loop {
         let settings = AttachSettings::current(occasion, takes_over)?;
         let is_replica = settings.is_replica;
@@ -167,9 +168,16 @@ fn attach_in_any_role(occasion: Occasion) -> Result<()> {
             let message = format!("{failure}; this server goes on as a replica");
             report_failure(Failure { message, ..failure }, PgLogLevel::LOG);
             Duration::ZERO
-        } else if occasion == Occasion::CrashRestart && failure.ends_with_nodes {
-            pgrx::log!(
-                "pg_quorum: {failure}; the server will continue as soon as enough storage nodes can take part"
+        } else if waits_for_nodes && failure.ends_with_nodes {
+            let message =
+                format!("{failure}; the server will continue as soon as enough storage nodes can take part");
+            report_failure(
+                Failure {
+                    message,
+                    hint: None,
+                    ..failure
+                },
+                PgLogLevel::LOG,
             );
             RESTART_PAUSE
         } else {
