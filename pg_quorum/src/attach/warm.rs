@@ -36,7 +36,7 @@ use super::report::Reporter;
 use crate::cache::{ChunkKey, Crash, Kept};
 use crate::local::presence_file;
 use crate::local::write_out::{self, WriteOut};
-use crate::os::clock;
+use crate::os::{clock, kernel};
 
 /// Held while the note of a running server is changed.
 static CHANGES: Mutex<()> = Mutex::new(());
@@ -159,7 +159,7 @@ pub fn forget_whole() {
 /// marked as due.
 pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) -> Option<u64> {
     let table = presence_file::table();
-    let note = read_note().filter(|_| table.is_usable())?;
+    let note = read_note().filter(|_| table.is_usable() && kernel::reports_lost_writes())?;
     let epoch = note.epoch?;
     let has_crashed = state != ClusterState::ShutDown;
     let mut lost_with = None;

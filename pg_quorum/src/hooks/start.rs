@@ -13,6 +13,7 @@ use super::{
 use crate::local::cache_files;
 use crate::local::presence_file::{self, Lifetime};
 use crate::os::elf::{ElfError, MainProgram};
+use crate::os::kernel;
 use crate::os::patch::{self, Patch};
 use crate::pg::process::{fork, rings, worker};
 use crate::pg::versions::layouts;
@@ -219,6 +220,9 @@ fn explain_held_once() {
         settings::explain_held();
         version::explain_io_method();
         settings::warn_of_untested_server();
+        if !kernel::reports_lost_writes() {
+            pgrx::warning!("pg_quorum needs Linux 5.8 or later to learn of lost writes; on this kernel, a restart empties the local page cache");
+        }
     });
 }
 

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::os::fd::{FromRawFd, RawFd};
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit};
+
 /// The way in which a child ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChildEnd {
@@ -31,13 +33,30 @@ pub fn close_all_but(first: u32, keep: &[Option<RawFd>]) {
         let next = kept().filter(|descriptor| *descriptor >= from).min();
         if next != Some(from) {
             let last = next.map_or(u32::MAX, |next| next - 1);
-            // SAFETY: plain numbers; nothing in this process uses any of these descriptors.
-            unsafe { libc::syscall(libc::SYS_close_range, from, last, 0u32) };
+            close_range(from, last);
         }
         match next {
             Some(next) => from = next + 1,
             None => return,
         }
+    }
+}
+
+fn close_range(first: u32, last: u32) {
+    /// The default of `fs.nr_open`. A container's limit may be a thousand times as high.
+    const MOST_DESCRIPTORS: u64 = 1 << 20;
+    // SAFETY: plain numbers; nothing in this process uses any of these descriptors.
+    if unsafe { libc::syscall(libc::SYS_close_range, first, last, 0u32) } == 0 {
+        return;
+    }
+    // Linux has the call since 5.9, and a seccomp filter may refuse it.
+    let limit = getrlimit(Resource::Nofile)
+        .current
+        .unwrap_or(u64::MAX)
+        .min(MOST_DESCRIPTORS);
+    for descriptor in (first..=last).take_while(|descriptor| u64::from(*descriptor) < limit) {
+        // SAFETY: as above.
+        unsafe { libc::close(descriptor.cast_signed()) };
     }
 }
 

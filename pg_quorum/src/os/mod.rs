@@ -10,6 +10,7 @@ pub mod elf;
 pub mod eventfd;
 pub mod futex;
 pub mod io_uring;
+pub mod kernel;
 pub mod patch;
 pub mod run_queue;
 pub mod thread;
