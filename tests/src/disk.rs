@@ -123,6 +123,20 @@ impl LoopDisk {
         self.attach();
     }
 
+    /// Replaces this unused disk with a copy of another one's blocks.
+    ///
+    /// # Panics
+    /// If this disk is in use.
+    pub fn become_snapshot_of(&self, original: &LoopDisk) {
+        run(root("umount").arg(&self.path));
+        original.freeze();
+        run(Command::new("cp")
+            .arg("--remove-destination")
+            .args([&original.image, &self.image]));
+        original.thaw();
+        self.attach();
+    }
+
     /// Returns the free space for an ordinary account.
     ///
     /// # Panics
