@@ -232,3 +232,37 @@ fn a_file_that_cannot_be_fetched_is_an_error_and_vacuum_removes_files_that_never
     let counts = "SELECT (count(*), (SELECT count(*) FROM late)) FROM noted";
     assert_eq!(sql::value(&mut cluster.connect(), counts), "(12,0)");
 }
+
+/// A replica's redo begins before its attach, so it initializes and changes pages of files that are placeholders.
+#[test]
+fn redo_reaches_into_old_files_for_recent_commits_and_for_a_long_transaction() {
+    let settings = Settings::default().with("track_commit_timestamp", "on");
+    let mut cluster = Cluster::start_with(
+        "state-redo",
+        Plan {
+            settings,
+            ..Plan::default()
+        },
+    );
+    let (mut writer, mut long) = (cluster.connect(), cluster.connect());
+    let fill_a_file = "DO $$ BEGIN FOR i IN 1..27000 LOOP BEGIN INSERT INTO t VALUES (i); \
+        EXCEPTION WHEN unique_violation THEN NULL; END; END LOOP; END $$";
+    sql::execute(&mut writer, "CREATE TABLE t (a int)");
+    sql::execute(&mut writer, fill_a_file);
+    sql::execute(&mut long, "BEGIN; INSERT INTO t VALUES (0)");
+    for statement in [fill_a_file, "CHECKPOINT", fill_a_file] {
+        sql::execute(&mut writer, statement);
+    }
+    let standby = cluster.create_replica();
+    standby.start().expect("start the replica");
+    assert!(standby.pgdata.join("pg_commit_ts/0001").is_symlink());
+    sql::execute(&mut long, "COMMIT");
+    let mut reader = connect(&standby);
+    replica::catch_up(&mut writer, &mut reader);
+    let times = "SELECT array_agg(g ORDER BY g) FROM (SELECT pg_xact_commit_timestamp(xmin), count(*) FROM t GROUP BY 1) g";
+    let expected = sql::value(&mut connect(&cluster.server), times);
+    assert_eq!(expected.matches(",27000)").count(), 3, "{expected}");
+    assert_eq!(sql::value(&mut reader, times), expected);
+    crash_restart(&cluster);
+    assert_eq!(sql::value(&mut cluster.connect(), times), expected);
+}

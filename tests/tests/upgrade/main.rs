@@ -3,3 +3,4 @@
 mod record;
 mod rolling;
 mod stopped;
+mod transaction_state;

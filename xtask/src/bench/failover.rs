@@ -108,7 +108,7 @@ fn commit(servers: [&Server; 2]) -> Result<String> {
     Ok(capture(psql.args(["-c", "SELECT now()"]))?.trim().to_owned())
 }
 
-fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let began = Instant::now();
     loop {
         match attempt() {

@@ -10,7 +10,7 @@ use deployment::{Server, Settings, ShutdownMode, capture};
 use types::SlruKind;
 
 use super::BenchOptions;
-use super::failover::{End, fail_over};
+use super::failover::{End, fail_over, retry};
 use super::figure::Figures;
 use super::psql::{fill, psql};
 use super::setup::{Bench, Rig};
@@ -44,7 +44,8 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     for rig in [&aged, &young] {
         configure(&rig.server, rig)?;
         rig.server.start()?;
-        psql(&rig.server, "CREATE EXTENSION pg_quorum")?;
+        // The server answers once its lease is confirmed.
+        retry(|| psql(&rig.server, "CREATE EXTENSION pg_quorum"))?;
         fill(&rig.server, 1)?;
     }
     let (mut with, mut without) = (Vec::new(), Vec::new());
