@@ -8,6 +8,7 @@
 //! PGDATA/pg_quorum/attach.json    the running epoch, written by attach, read by the link worker
 //! PGDATA/pg_quorum/import.json    the state of the cluster that is being imported
 //! PGDATA/pg_quorum/configuration.json, volume.conf   the parameters and access rules of the volume
+//! PGDATA/pg_quorum/unlogged.json  the files of unlogged relations that a clean stop has synced
 //! PGDATA/pg_quorum/force          one-shot: the next attach takes the volume by force
 //! PGDATA/pg_quorum/set_aside/     files of earlier runs that are being removed
 //! PGDATA/pg_quorum/tablespaces/   the tablespaces of a replica, unless they have another disk
@@ -32,9 +33,9 @@ mod version;
 mod write;
 
 pub use compute::{
-    ComputeIdentity, DirectoryContents, ImportNote, LegacyDirectory, become_replica, become_writer,
-    clear_force, is_forced, load_attachment, mark_tablespace, place_tripwire, request_force, save_attachment,
-    starts_as_replica, update_attachment,
+    ComputeIdentity, DirectoryContents, ImportNote, LegacyDirectory, UnloggedFiles, become_replica,
+    become_writer, clear_force, is_forced, load_attachment, mark_tablespace, place_tripwire, request_force,
+    save_attachment, starts_as_replica, update_attachment, was_attached,
 };
 pub use create::{
     AuthMethod, Inheritance, NewDirectory, NewDirectoryError, OrdinaryDirectory, ReplicaSettings,
@@ -52,7 +53,7 @@ pub use slots::{SLOTS_DIRECTORY, is_slot_name, read_slot, read_slots, rebuild_ma
 pub use write::{
     Builder, Built, Files, Keep, OldFiles, Opening, TablespacePlace, available_bytes, clear, empty_wal,
     make_directories, make_private_tablespace, make_readable, read_directory, remove_set_aside, remove_tree,
-    unix_time, unlink_tablespaces, write_wal,
+    slru_placeholders, unix_time, unlink_tablespaces, write_wal,
 };
 
 /// The directory in PGDATA that holds pg_quorum's own files.

@@ -10,6 +10,7 @@ use client::{
 };
 use pgdata::{
     self, Builder, Built, Failure, Files, Keep, Layout, OldFiles, Opening, Result, TablespacePlace,
+    UnloggedFiles,
 };
 use types::{BLOCK_SIZE, Lsn};
 use wal::{ClusterState, ControlFile, RawRecord};
@@ -96,7 +97,13 @@ pub async fn open_volume(
         };
         stages.end("the replica's pages");
     }
-    if image.left == Left::All {
+    if image.built.reset_relations > 0 {
+        reporter.log(format!(
+            "{} unlogged relations begin empty",
+            image.built.reset_relations
+        ));
+    }
+    if matches!(image.left, Left::All | Left::UnloggedTables) {
         control.set_unlogged_lsn(last_run.control.unlogged_lsn());
     }
     pgdata::make_readable(&layout, &control)?;
@@ -167,6 +174,7 @@ pub enum Left {
     Nothing,
     OfACrash(Kept),
     OfAReplica { in_files: u64, from_buffers: u64 },
+    UnloggedTables,
     All,
 }
 
@@ -187,6 +195,7 @@ impl std::fmt::Display for Left {
                 "{} of the replica's pages are kept ({from_buffers} from shared buffers)",
                 in_files + from_buffers
             ),
+            Left::UnloggedTables => f.write_str("no local pages, but unlogged tables are kept"),
             Left::All => f.write_str("local pages are kept"),
         }
     }
@@ -213,7 +222,9 @@ pub async fn build_directory(
             .until_nodes_answer()
     };
     let lsn = attachment.vdl;
-    let mut image = compute_image(attachment, lsn, transport).map_err(failed)?;
+    let mut image = compute_image(attachment, lsn, transport)
+        .map_err(failed)?
+        .without_old_slru_files();
     let mut begun: Option<(Builder<'_>, Lsn)> = None;
     let mut files = Files::None;
     while let Some(event) = image.next().await.map_err(failed)? {
@@ -225,10 +236,12 @@ pub async fn build_directory(
                 let keep = match last_run.keep {
                     Keep::Pages if was_stopped_here => Keep::Everything,
                     Keep::Statistics if !was_stopped_here => Keep::Nothing,
+                    Keep::Statistics if are_unlogged_synced(layout, last_record_lsn) => Keep::UnloggedTables,
                     other => other,
                 };
                 files = match keep {
                     Keep::Pages => Files::OfACrash,
+                    Keep::UnloggedTables => Files::Unlogged,
                     keep if keep.keeps_files() => Files::All,
                     _ => Files::None,
                 };
@@ -253,11 +266,15 @@ pub async fn build_directory(
         }
     }
     let (builder, last_record_lsn) = begun.ok_or_else(|| Failure::new("the volume's image is empty"))?;
+    if files != Files::All {
+        pgdata::slru_placeholders::set(layout, image.omitted_slru_files())?;
+    }
     stages.end("its state");
     let built = builder.finish()?;
     stages.end("files");
     let left = match files {
-        Files::None => Left::Nothing,
+        Files::Unlogged if built.reset_relations == 0 => Left::UnloggedTables,
+        Files::None | Files::Unlogged => Left::Nothing,
         Files::OfACrash => Left::OfACrash(keep_pages(&built, last_run, lsn)?),
         Files::All => Left::All,
     };
@@ -267,6 +284,10 @@ pub async fn build_directory(
         last_record_lsn,
         left,
     })
+}
+
+fn are_unlogged_synced(layout: &Layout, checkpoint: Lsn) -> bool {
+    UnloggedFiles::load(layout).is_some_and(|files| files.checkpoint == checkpoint)
 }
 
 /// Keeps the cached pages that a crash has left. The volume's log ends at `end`.

@@ -18,6 +18,8 @@
 //! After a crash, the chunks that were not written after the cut are kept. When their pages are read, a segment is
 //! asked which of them the log has changed since the last checkpoint (`crate::cache`, module `kept`, has the proof).
 //!
+//! Without the note, only the unlogged tables of a clean stop are kept, which were synced (`clean_stop`).
+//!
 //! A replica's note has no epoch, and serves only its takeover (`replica_pages`).
 //!
 //! A cluster that has just been imported is good, too: it was stopped cleanly, and the volume was made from its files.
@@ -25,7 +27,7 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
-use pgdata::{Built, Failure, FileSystems, Layout, Result};
+use pgdata::{Built, Failure, FileSystems, Layout, Result, UnloggedFiles};
 use serde::{Deserialize, Serialize};
 use types::{ForkNumber, RelFork};
 use wal::ClusterState;
@@ -34,7 +36,7 @@ use super::report::Reporter;
 use crate::cache::{ChunkKey, Crash, Kept};
 use crate::local::presence_file;
 use crate::local::write_out::{self, WriteOut};
-use crate::os::clock;
+use crate::os::{clock, kernel};
 
 /// Held while the note of a running server is changed.
 static CHANGES: Mutex<()> = Mutex::new(());
@@ -45,6 +47,24 @@ struct Note {
     /// The number of the server's epoch. `None` for a replica.
     epoch: Option<u64>,
     file_systems: FileSystems,
+    /// Whether the attach has left files of transaction state in the volume.
+    #[serde(skip)]
+    has_placeholders: bool,
+}
+
+/// Makes a note unreadable for release 0.1.0, which would otherwise keep placeholders that it cannot fill.
+const PLACEHOLDERS_PREFIX: &str = "with placeholders: ";
+
+impl Note {
+    fn save(&self) -> std::io::Result<()> {
+        forget_whole();
+        let prefix = if self.has_placeholders {
+            PLACEHOLDERS_PREFIX
+        } else {
+            ""
+        };
+        presence_file::set_note(&format!("{prefix}{}", serde_json::to_string(self)?))
+    }
 }
 
 /// Notes that from now on the files are what the presence table says, as long as their file systems stay mounted and
@@ -72,13 +92,20 @@ pub fn is_replica_whole(layout: &Layout) -> bool {
     note.is_some_and(|note| FileSystems::of(layout).is_ok_and(|now| now.are_those_of(&note.file_systems)))
 }
 
+/// Whether the files are a writer's, and no write to them is known to be lost.
+pub fn is_writer_whole(layout: &Layout) -> bool {
+    let note = read_note().filter(|note| note.epoch.is_some() && presence_file::table().is_usable());
+    note.is_some_and(|note| FileSystems::of(layout).is_ok_and(|now| now.agree_with(&note.file_systems)))
+}
+
 fn write_note(layout: &Layout, number: Option<u64>) -> std::io::Result<()> {
     forget_whole();
     let note = Note {
         epoch: number,
         file_systems: FileSystems::of(layout)?,
+        has_placeholders: !pgdata::slru_placeholders::list(layout).is_ok_and(|found| found.is_empty()),
     };
-    presence_file::set_note(&serde_json::to_string(&note)?)
+    note.save()
 }
 
 /// Updates the note while the server runs and when it stops, to include tablespaces that have been added since. `now`
@@ -88,16 +115,15 @@ fn write_note(layout: &Layout, number: Option<u64>) -> std::io::Result<()> {
 /// The note is too long. There is no note then.
 pub fn renew_note(now: &FileSystems) -> std::io::Result<bool> {
     let _guard = CHANGES.lock();
-    let Some(Note { epoch, file_systems }) = read_note() else {
+    let Some(note) = read_note() else {
         return Ok(true);
     };
-    if !now.agree_with(&file_systems) {
+    if !now.agree_with(&note.file_systems) {
         return Ok(false);
     }
-    if *now != file_systems {
+    if *now != note.file_systems {
         let file_systems = now.clone();
-        forget_whole();
-        presence_file::set_note(&serde_json::to_string(&Note { epoch, file_systems })?)?;
+        Note { file_systems, ..note }.save()?;
     }
     Ok(true)
 }
@@ -111,16 +137,16 @@ pub fn pass_on_note(number: u64) -> std::io::Result<()> {
     let Some(note) = read_note() else {
         return Ok(());
     };
-    forget_whole();
-    let note = Note {
-        epoch: Some(number),
-        ..note
-    };
-    presence_file::set_note(&serde_json::to_string(&note)?)
+    let epoch = Some(number);
+    Note { epoch, ..note }.save()
 }
 
 fn read_note() -> Option<Note> {
-    serde_json::from_str(&presence_file::note()?).ok()
+    let text = presence_file::note()?;
+    Some(Note {
+        has_placeholders: text.starts_with(PLACEHOLDERS_PREFIX),
+        ..serde_json::from_str(text.trim_start_matches(PLACEHOLDERS_PREFIX)).ok()?
+    })
 }
 
 /// Removes the note, because the files are about to become a mixture.
@@ -133,7 +159,7 @@ pub fn forget_whole() {
 /// marked as due.
 pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) -> Option<u64> {
     let table = presence_file::table();
-    let note = read_note().filter(|_| table.is_usable())?;
+    let note = read_note().filter(|_| table.is_usable() && kernel::reports_lost_writes())?;
     let epoch = note.epoch?;
     let has_crashed = state != ClusterState::ShutDown;
     let mut lost_with = None;
@@ -152,7 +178,12 @@ pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) ->
             table.set_write_out_due(has_crashed);
             return Some(epoch);
         }
-        Ok(true) => write_out::failure_message(lost_with),
+        Ok(true) => {
+            if let Err(failure) = UnloggedFiles::forget(layout) {
+                reporter.log(failure.message);
+            }
+            write_out::failure_message(lost_with)
+        }
         Ok(false) => "it is not certain that their file systems have stayed mounted".to_owned(),
         Err(error) => format!("a file system may have lost some of them: {error}"),
     };

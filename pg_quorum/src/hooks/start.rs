@@ -13,8 +13,9 @@ use super::{
 use crate::local::cache_files;
 use crate::local::presence_file::{self, Lifetime};
 use crate::os::elf::{ElfError, MainProgram};
+use crate::os::kernel;
 use crate::os::patch::{self, Patch};
-use crate::pg::process::{fork, worker};
+use crate::pg::process::{fork, rings, worker};
 use crate::pg::versions::layouts;
 use crate::pg::{config, report, version};
 use crate::shared::{self, shmem};
@@ -148,6 +149,7 @@ fn prepare_and_attach() {
     if let Some(difference) = layouts::find_difference() {
         refuse_server(&difference);
     }
+    rings::close_with_shared_memory();
     shmem::create();
     configuration::note_started();
     create_wakeups();
@@ -177,7 +179,10 @@ fn create_wakeups() {
 /// Opens the presence table that the last run has left. The attach decides whether it is still valid.
 fn open_presence() {
     match presence_file::open(&config::data_directory()) {
-        Ok(Lifetime::Boot) => {}
+        Ok(Lifetime::Boot { is_new: true }) if pgdata::was_attached(&config::data_directory()) => pgrx::log!(
+            "pg_quorum: the local page cache begins empty, because /dev/shm has no presence table for this directory, as after a restart of the machine or the container"
+        ),
+        Ok(Lifetime::Boot { .. }) => {}
         Ok(Lifetime::Server(reason)) => pgrx::log!(
             "pg_quorum: the local page cache will be empty after each start of the server, because its presence table cannot be kept in /dev/shm: {reason}"
         ),
@@ -218,6 +223,9 @@ fn explain_held_once() {
         settings::explain_held();
         version::explain_io_method();
         settings::warn_of_untested_server();
+        if !kernel::reports_lost_writes() {
+            pgrx::warning!("pg_quorum needs Linux 5.8 or later to learn of lost writes; on this kernel, a restart empties the local page cache");
+        }
     });
 }
 

@@ -9,6 +9,8 @@ pub mod disk;
 pub mod elf;
 pub mod eventfd;
 pub mod futex;
+pub mod io_uring;
+pub mod kernel;
 pub mod patch;
 pub mod run_queue;
 pub mod thread;

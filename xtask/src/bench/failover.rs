@@ -21,7 +21,7 @@ const PATIENCE_SECONDS: u32 = 60;
 const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
-enum End {
+pub enum End {
     Killed,
     Planned,
 }
@@ -49,7 +49,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
 }
 
 /// Swaps the roles of the two servers. Returns the seconds without a writer.
-fn fail_over(rig: &Rig, [writer, replica]: [&Server; 2], end: End) -> Result<f64> {
+pub fn fail_over(rig: &Rig, [writer, replica]: [&Server; 2], end: End) -> Result<f64> {
     retry(|| {
         let streaming = number(
             writer,
@@ -108,7 +108,7 @@ fn commit(servers: [&Server; 2]) -> Result<String> {
     Ok(capture(psql.args(["-c", "SELECT now()"]))?.trim().to_owned())
 }
 
-fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let began = Instant::now();
     loop {
         match attempt() {
