@@ -39,7 +39,7 @@ impl ArchiveKey {
         let invalid = |problem: &str| {
             ArchiveError::Settings(format!("could not read the key {}: {problem}", path.display()))
         };
-        let text = std::fs::read_to_string(path).map_err(|error| invalid(&error.to_string()))?;
+        let text = input::read_text(path).map_err(|error| invalid(&error.to_string()))?;
         let digits: Option<Vec<u32>> = text.trim().chars().map(|digit| digit.to_digit(16)).collect();
         let digits = digits
             .filter(|digits| digits.len() == 64)

@@ -21,6 +21,7 @@ mod objects;
 mod read_wal;
 mod restore;
 mod retention;
+mod store;
 mod timestamp;
 mod upload_snapshot;
 mod upload_wal;

@@ -34,4 +34,14 @@ pub trait Objects: fmt::Debug + Send + Sync {
 
     /// Durably deletes an object, if it exists.
     async fn delete(&self, name: &str) -> Result<()>;
+
+    /// Removes what abandoned uploads have left below a folder, if listings do not show that. Blocks.
+    fn remove_remains(&self, _folder: &str) -> Result<()> {
+        Ok(())
+    }
+
+    /// Removes a folder whose objects have been deleted, if the store has real folders. Blocks.
+    fn remove_folder(&self, _folder: &str) -> Result<()> {
+        Ok(())
+    }
 }

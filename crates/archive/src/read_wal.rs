@@ -118,6 +118,31 @@ impl VolumeArchive {
         Ok(Some(file.into()))
     }
 
+    /// Checks that the WAL segment file with this name is not part of a gap, which its reader would take for the end.
+    ///
+    /// # Errors
+    /// It is, or the store fails.
+    pub async fn check_wal_file(&self, name: &str) -> Result<()> {
+        match self.identity.facts.wal_segment_named(name) {
+            Some(file) if !self.has_wal_object(&file).await? => {
+                let mut gaps = self.inventory().await?.gaps().into_iter();
+                gaps.find(|gap| gap.start < file.end && file.start < gap.end)
+                    .map_or(Ok(()), |gap| Err(ArchiveError::Gap(gap)))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Whether there is an object with exactly this range of WAL.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn has_wal_object(&self, range: &Range<Lsn>) -> Result<bool> {
+        self.archive
+            .has(&self.full_name(&wal_name(&self.identity.facts, range)))
+            .await
+    }
+
     async fn get_wal(&self, range: &Range<Lsn>) -> Result<Bytes> {
         let compressed = self.get(&wal_name(&self.identity.facts, range)).await?;
         let length = range.end.bytes_since(range.start) as usize;

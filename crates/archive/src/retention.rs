@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::inventory::wal_name;
 use crate::manifest::CANCELED;
-use crate::{ArchiveError, Inventory, Result, SnapshotName, Timestamp, VolumeArchive};
+use crate::{ArchiveError, Inventory, Result, SnapshotName, Timestamp, VolumeArchive, blocking};
 
 /// The retentions that can be configured.
 pub const RETENTION_DAYS: RangeInclusive<u64> = 1..=35;
@@ -37,6 +37,7 @@ impl VolumeArchive {
     /// # Errors
     /// The store fails, the clocks disagree, or a snapshot that stays has no readable manifest.
     pub async fn expire(&self, retention: Duration, now: Timestamp) -> Result<()> {
+        blocking(|| self.archive.objects.remove_remains(&self.full_name("")))?;
         // Only objects of this listing are deleted. Their manifests were created before them, and so before the next one.
         let inventory = self.inventory().await?;
         let complete = inventory.snapshots();

@@ -234,6 +234,7 @@ impl VolumeArchive {
         let mut offset = 0;
         for (name, bytes) in file.pieces() {
             if !inventory.objects.contains_key(&name) {
+                let _permit = self.archive.upload_permit(bytes).await;
                 let mut content = vec![0; bytes as usize + MAX_OVERHEAD_BYTES];
                 content.truncate(bytes as usize);
                 blocking(|| fs::File::open(directory.join(&file.path))?.read_exact_at(&mut content, offset))?;

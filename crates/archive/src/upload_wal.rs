@@ -55,6 +55,10 @@ impl VolumeArchive {
             range.start = merged.max(durable.start);
         }
         let name = wal_name(&self.identity.facts, &range);
+        let _permit = self
+            .archive
+            .upload_permit(range.end.bytes_since(range.start))
+            .await;
         let content = blocking(|| {
             let mut compressor = zstd::bulk::Compressor::new(COMPRESSION_LEVEL)?;
             compressor.include_checksum(true)?;

@@ -6,22 +6,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use types::{Base, ClusterFacts, PgMajor, VolumeId, VolumeName, is_wal_segment_size};
 
 use crate::inventory::wal_name;
-use crate::location::RealStore;
 use crate::manifest::StoredManifest;
+use crate::store::{LARGE_BYTES, RealStore};
 use crate::{ArchiveError, ArchiveKey, Inventory, Location, Objects, Result, blocking, envelope};
 
 /// The version of the layout and of the envelopes.
 const FORMAT: u32 = 1;
+/// How many large objects to upload at a time, of all volumes together. Each is held in memory.
+const LARGE_UPLOADS: usize = 4;
 
 /// A store with the archives of any number of volumes.
 #[derive(Clone, Debug)]
 pub struct Archive {
     /// The location, for messages and comparisons.
     pub url: String,
-    objects: Arc<dyn Objects>,
+    pub(crate) objects: Arc<dyn Objects>,
+    large_uploads: Arc<Semaphore>,
     pub(crate) key: Option<ArchiveKey>,
     counters: Arc<Counters>,
 }
@@ -86,6 +90,7 @@ impl Archive {
         Archive {
             url,
             objects,
+            large_uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)),
             key,
             counters: Arc::default(),
         }
@@ -121,10 +126,31 @@ impl Archive {
         self.counters.sent_bytes.load(Ordering::Relaxed)
     }
 
+    /// Whether a large object of any volume is on its way to a bucket. Unlike a write to a folder, that fails if it stalls.
+    pub fn is_sending_to_bucket(&self) -> bool {
+        self.large_uploads.available_permits() < LARGE_UPLOADS
+            && matches!(self.url.parse(), Ok(Location::Bucket(_)))
+    }
+
+    /// Waits until an object of this size may be uploaded.
+    pub(crate) async fn upload_permit(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        if bytes < LARGE_BYTES {
+            return None;
+        }
+        self.large_uploads.acquire().await.ok()
+    }
+
     /// Returns the store, for one request.
     pub(crate) fn request(&self) -> &dyn Objects {
         self.counters.requests.fetch_add(1, Ordering::Relaxed);
         &*self.objects
+    }
+
+    pub(crate) async fn has(&self, name: &str) -> Result<bool> {
+        match self.request().head(name).await {
+            Err(ArchiveError::Missing(_)) => Ok(false),
+            found => found.map(|_| true),
+        }
     }
 
     /// Lists the volumes whose description can be read.

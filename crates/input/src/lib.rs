@@ -1,9 +1,11 @@
 //! Reads values and files as people type them. Flags, configuration files and credentials all pass through here, so that a spelling
 //! means the same everywhere.
 
+mod credentials;
 mod quantity;
 mod text;
 
+pub use credentials::parse_credentials;
 pub use quantity::{Days, Milliseconds, Period, Seconds, Size};
 pub use text::read_text;
 

@@ -95,12 +95,16 @@ impl Command {
 
 /// Runs `quorumctl` with the command line of the process.
 pub fn main() -> ExitCode {
-    match run(&Cli::parse()) {
+    let cli = Cli::parse();
+    match run(&cli) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("quorumctl: {error:#}");
-            ExitCode::FAILURE
+            match &cli.command {
+                Command::Wal(command) => command.error_status(),
+                _ => ExitCode::FAILURE,
+            }
         }
     }
 }

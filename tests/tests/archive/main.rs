@@ -3,6 +3,8 @@
 
 mod archived;
 mod faults;
+mod mock_s3;
 mod moments;
 mod s3;
+mod stores;
 mod way_back;

@@ -130,6 +130,9 @@ fn a_restore_with_a_gap_says_so_before_it_begins() {
                 .all(|(request, _)| !request.contains("/files/"))
         );
     }
+    let check = |lsn| block_on(world.open().check_wal_file(&FACTS.wal_file_name(lsn)));
+    assert_fails(check(start), "has a gap");
+    check(end + SEGMENT_BYTES as u64).unwrap();
     world.plan(Target::Time(day(1))).unwrap();
     world.pass_day(5, 1);
     world.try_restore(Target::End).unwrap();

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -13,6 +14,9 @@ use types::VolumeId;
 
 use super::archive::Source;
 use crate::invocation::Invocation;
+
+/// Above 125, as `RestoreArchivedFile` (15.20) requires, and not what a shell reports for a signal.
+const ABORT_STATUS: u8 = 200;
 
 #[derive(Subcommand, Debug)]
 pub enum WalCommand {
@@ -31,6 +35,18 @@ pub struct Fetch {
     path: PathBuf,
     #[command(flatten)]
     pub source: Source,
+    /// Exit with 200 after a failure or at a gap in the archive, which aborts the server's recovery. It takes the status 1
+    /// for the end of the log
+    #[arg(long)]
+    abort_on_error: bool,
+}
+
+impl WalCommand {
+    /// Returns the exit status for an error.
+    pub fn error_status(&self) -> ExitCode {
+        let WalCommand::Fetch(fetch) = self;
+        ExitCode::from(if fetch.abort_on_error { ABORT_STATUS } else { 1 })
+    }
 }
 
 pub async fn run(invocation: &Invocation<'_>, command: &WalCommand) -> Result<bool> {
@@ -41,17 +57,17 @@ pub async fn run(invocation: &Invocation<'_>, command: &WalCommand) -> Result<bo
 }
 
 async fn fetch_archived(invocation: &Invocation<'_>, wanted: &Fetch) -> Result<bool> {
-    let Some(wal) = wanted
-        .source
-        .open(invocation)
-        .await?
-        .wal_file(&wanted.name)
-        .await?
-    else {
+    let archive = wanted.source.open(invocation).await?;
+    if wanted.abort_on_error {
+        archive.check_wal_file(&wanted.name).await?;
+    }
+    let Some(wal) = archive.wal_file(&wanted.name).await? else {
         eprintln!("quorumctl: the archive does not have the file {}", wanted.name);
         return Ok(false);
     };
-    fs::write(&wanted.path, wal).with_context(|| format!("could not write {}", wanted.path.display()))?;
+    fs::write(&wanted.path, wal)
+        .inspect_err(|_| remove_partial(&wanted.path))
+        .with_context(|| format!("could not write {}", wanted.path.display()))?;
     Ok(true)
 }
 
@@ -79,11 +95,17 @@ async fn fetch(invocation: &Invocation<'_>, wanted: &Fetch) -> Result<bool> {
     };
     let written = write.await;
     if written.is_err() {
-        // The first error is the one to report.
-        let _ = fs::remove_file(&wanted.path);
+        remove_partial(&wanted.path);
     }
     written.with_context(|| format!("could not copy {} to {}", wanted.name, wanted.path.display()))?;
     Ok(true)
+}
+
+fn remove_partial(path: &Path) {
+    if path.symlink_metadata().is_ok_and(|file| file.is_file()) {
+        // The first error is the one to report.
+        drop(fs::remove_file(path));
+    }
 }
 
 /// Returns a `restore_command` that runs this program with the same connection to the nodes, for this volume.

@@ -12,6 +12,8 @@ use crate::segment::REPORT_LIFE;
 
 /// How long one upload of WAL may take before the next member steps in.
 const STALL_PATIENCE: Duration = Duration::from_secs(30);
+/// The same while bytes are flowing. Members often share a link, which a second upload only makes slower.
+const SLOW_UPLOAD_LIMIT: Duration = Duration::from_mins(10);
 /// How long a member may lack durable log before the next one steps in.
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(2);
 /// How much longer than the delay WAL may wait before that is reported as a problem.
@@ -105,9 +107,15 @@ impl Member {
                 state.wrong_clock,
             ) = (None, None, None, None);
         }
-        let is_stalled = state
-            .busy_since
-            .is_some_and(|since| since.elapsed() >= STALL_PATIENCE);
+        let is_stalled = state.busy_since.is_some_and(|since| {
+            let is_flowing = self.archiver.settings.archive.is_sending_to_bucket();
+            since.elapsed()
+                >= if is_flowing {
+                    SLOW_UPLOAD_LIMIT
+                } else {
+                    STALL_PATIENCE
+                }
+        });
         // This member keeps its own turn, so WAL and retries go on even if all snapshots fail. A snapshot is no reason to
         // call in a member that would leave a gap in the WAL.
         let needs_help = state.snapshot_failure.is_some()
