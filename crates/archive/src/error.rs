@@ -35,6 +35,10 @@ pub enum ArchiveError {
         "the volume's archive is encrypted with the key {0}, and cannot be used without it: name its file with --archive-key"
     )]
     KeyNeeded(String),
+    #[error(
+        "{0} is not the archive in which the volume's backup was begun: mount that one, or if it is lost, run `quorumctl archive init`"
+    )]
+    OtherArchive(String),
     #[error("the volume's archive is not encrypted: leave out --archive-key, or use another archive")]
     NotEncrypted,
     #[error("the object {0} is missing from the archive")]
@@ -67,6 +71,7 @@ impl ArchiveError {
             Self::Settings(_)
             | Self::NoVolume(_)
             | Self::OtherVolume { .. }
+            | Self::OtherArchive(_)
             | Self::KeyNeeded(_)
             | Self::NotEncrypted
             | Self::Missing(_)

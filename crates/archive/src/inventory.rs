@@ -178,6 +178,7 @@ impl VolumeArchive {
                 .max(),
             bytes: inventory.objects.values().map(|object| object.bytes).sum(),
             gaps: gaps.len() as u64,
+            archive_id: self.id,
         })
     }
 }

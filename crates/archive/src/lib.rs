@@ -1,13 +1,14 @@
 //! A volume's WAL and snapshots in an object store.
 //!
 //! ```text
-//! <volume>/volume.json                                  whose archive this is, and which key it needs
+//! <volume>/volume.json                                  its UUID, whose archive this is, and which key it needs
 //!         /wal/<name>.zst                               a whole WAL segment, under PostgreSQL's name
 //!         /parts/<name>.<from>.<to>.zst                 a range of one that was not complete yet
 //!         /files/<uuid>.<n>                             a piece of a page store's file
 //!         /snapshots/<applied>.<log_from>.<uuid>.open   the manifest, written before the files
 //!         /snapshots/<applied>.<log_from>.<uuid>.json   the same, written after them
 //!         /verified.<uuid>                              left by a verification that found nothing wrong
+//! <volume>.init                                         permits the nodes to begin again here
 //! ```
 //! Invariant: no object is changed, and what a complete snapshot names exists as long as the snapshot does. Any number of
 //! processes may upload and delete at the same time. There is no lease and no catalog. The crate knows nothing of nodes.
@@ -20,6 +21,7 @@ mod manifest;
 mod objects;
 mod read_wal;
 mod restore;
+mod resume;
 mod retention;
 mod store;
 mod timestamp;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use types::{Base, ClusterFacts, PgMajor, VolumeId, VolumeName, is_wal_segment_size};
+use uuid::Uuid;
 
 use crate::inventory::wal_name;
 use crate::manifest::StoredManifest;
@@ -57,6 +58,8 @@ pub(crate) struct Claim {
     format: u32,
     identity: Identity,
     key_fingerprint: Option<String>,
+    #[serde(default)]
+    archive_id: Uuid,
 }
 
 impl Claim {
@@ -79,6 +82,8 @@ impl Claim {
 pub struct VolumeArchive {
     pub(crate) archive: Archive,
     pub identity: Identity,
+    /// `None` if `volume.json` is lost.
+    pub(crate) id: Option<Uuid>,
 }
 
 fn claim_name(volume: VolumeId) -> String {
@@ -194,6 +199,7 @@ impl Archive {
                 return Ok(VolumeArchive {
                     archive: self.clone(),
                     identity,
+                    id: None,
                 });
             }
         }
@@ -213,6 +219,7 @@ impl Archive {
         Ok(VolumeArchive {
             archive: self.clone(),
             identity: claim.identity,
+            id: Some(claim.archive_id),
         })
     }
 
@@ -232,6 +239,10 @@ impl Archive {
     /// # Errors
     /// As for [`Archive::claimed`].
     pub async fn claim(&self, identity: &Identity) -> Result<VolumeArchive> {
+        self.claim_as(identity, Uuid::new_v4()).await
+    }
+
+    pub(crate) async fn claim_as(&self, identity: &Identity, archive_id: Uuid) -> Result<VolumeArchive> {
         if let Some(claimed) = self.claimed(identity).await? {
             return Ok(claimed);
         }
@@ -244,6 +255,7 @@ impl Archive {
             format: FORMAT,
             identity: identity.clone(),
             key_fingerprint,
+            archive_id,
         };
         let name = claim_name(identity.volume);
         let json = serde_json::to_vec_pretty(&claim).map_err(std::io::Error::from)?;
@@ -270,6 +282,11 @@ impl Archive {
 impl VolumeArchive {
     pub fn url(&self) -> &str {
         &self.archive.url
+    }
+
+    /// See [`types::ArchiveSummary::archive_id`].
+    pub fn id(&self) -> Option<Uuid> {
+        self.id
     }
 
     fn owned_by(self, owner: &Identity) -> Result<VolumeArchive> {

@@ -2,9 +2,9 @@
 
 use types::{ArchiveReport, Membership, VolumeId};
 
-use crate::Transport;
 use crate::channel::NodeClient;
 use crate::probe::{WaitFor, probe_nodes};
+use crate::{SegmentStatus, Transport};
 
 /// Connections to the members, which are kept from one query to the next.
 #[derive(Default)]
@@ -31,6 +31,15 @@ impl ArchiveWatch {
             .iter()
             .flat_map(|answer| answer.segments())
             .filter(|status| membership.member(status.segment).is_some());
+        let report = ArchiveWatch::combine(members);
+        if report.is_none() {
+            self.nodes.clear();
+        }
+        report
+    }
+
+    /// Does the same with answers that the caller has already.
+    pub fn combine<'a>(members: impl Iterator<Item = &'a SegmentStatus>) -> Option<ArchiveReport> {
         let mut reports: Vec<_> = members
             .filter_map(|status| Some((&status.node, status.archive.as_ref()?)))
             .collect();
@@ -39,13 +48,9 @@ impl ArchiveWatch {
         let problem = reports
             .iter()
             .find_map(|(node, report)| Some(format!("node {node}: {}", report.problem.as_ref()?)));
-        let Some((_, newest)) = reports
+        let (_, newest) = reports
             .into_iter()
-            .max_by_key(|(_, report)| (report.revision, report.lag))
-        else {
-            self.nodes.clear();
-            return None;
-        };
+            .max_by_key(|(_, report)| (report.revision, report.lag))?;
         Some(ArchiveReport {
             problem,
             ..newest.clone()

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::Lsn;
 
@@ -20,6 +21,9 @@ pub struct ArchiveSummary {
     pub verified_at_us: Option<i64>,
     pub bytes: u64,
     pub gaps: u64,
+    /// Drawn when the volume's archive was begun; nil if release 0.1.0 did that. `None` while it is unknown.
+    #[serde(default)]
+    pub archive_id: Option<Uuid>,
 }
 
 /// One member's report on the archive.
@@ -35,5 +39,8 @@ pub struct ArchiveReport {
     pub continues_archive: bool,
     /// How long the oldest durable WAL that is not archived has been waiting.
     pub lag: Duration,
+    /// Whether the lag is well above the configured delay.
+    #[serde(default)]
+    pub is_overdue: bool,
     pub problem: Option<String>,
 }

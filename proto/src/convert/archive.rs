@@ -87,6 +87,7 @@ impl From<v1::ArchiveReport> for ArchiveReport {
             can_upload: wire.can_upload,
             continues_archive: wire.continues_archive,
             problem: wire.problem,
+            is_overdue: wire.is_overdue,
             lag: Duration::from_millis(wire.lag_ms),
             summary: ArchiveSummary {
                 archived_lsn: Lsn(wire.archived_lsn),
@@ -97,6 +98,7 @@ impl From<v1::ArchiveReport> for ArchiveReport {
                 verified_at_us: wire.verified_at_us,
                 bytes: wire.bytes,
                 gaps: wire.gaps,
+                archive_id: uuid_from_wire(&wire.archive_id, "the archive").ok(),
             },
         }
     }
@@ -120,6 +122,8 @@ impl From<ArchiveReport> for v1::ArchiveReport {
             verified_at_us: summary.verified_at_us,
             bytes: summary.bytes,
             gaps: summary.gaps,
+            archive_id: summary.archive_id.map(uuid_to_wire).unwrap_or_default(),
+            is_overdue: report.is_overdue,
         }
     }
 }

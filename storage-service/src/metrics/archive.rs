@@ -15,7 +15,7 @@ use crate::node::OpenSegment;
 type Figure<T> = (&'static str, &'static str, fn(&T) -> u64);
 type Labels = Vec<(&'static str, String)>;
 
-const GAUGES: [Figure<ArchiveReport>; 8] = [
+const GAUGES: [Figure<ArchiveReport>; 9] = [
     ("archived_lsn", "End of the archived WAL", |it| {
         it.summary.archived_lsn.0
     }),
@@ -46,8 +46,13 @@ const GAUGES: [Figure<ArchiveReport>; 8] = [
         it.summary.gaps
     }),
     (
+        "archive_restorable",
+        "1 if a whole snapshot and unbroken WAL lead to the end of the archive",
+        |it| u64::from(it.summary.snapshot_lsn.is_some()),
+    ),
+    (
         "archive_problem",
-        "1 if uploads or deletions fail here, or WAL is overdue",
+        "1 if uploads or deletions fail here, the archive is not found, or WAL is overdue",
         |it| u64::from(it.problem.is_some()),
     ),
 ];

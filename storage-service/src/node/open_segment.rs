@@ -149,6 +149,7 @@ impl OpenSegment {
         self.start_archiving("watching the archive", Member::watch);
         self.start_archiving("archiving WAL", Member::upload_wal);
         self.start_archiving("archiving snapshots", Member::upload_snapshots);
+        self.start_archiving("checking the archive", Member::check_access);
     }
 
     fn start_archiving<T: Future<Output = ()> + Send + 'static>(
@@ -158,11 +159,12 @@ impl OpenSegment {
     ) {
         if let Some(archiver) = self.archiver.clone() {
             let run = move |segment, derived| {
-                task(Member {
+                Member {
                     archiver: Arc::clone(&archiver),
                     segment,
                     derived,
-                })
+                }
+                .run(name, task)
             };
             self.tasks
                 .lock()

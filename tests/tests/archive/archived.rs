@@ -54,6 +54,10 @@ pub fn entries(directory: &Path) -> Vec<PathBuf> {
 impl Archived {
     /// Starts nodes and server, and waits for the first snapshot. `place` is a URL, and flags for credentials and key.
     pub fn start(name: &str, place: &str, flags: &str) -> Archived {
+        Archived::start_with(name, place, flags, Plan::default())
+    }
+
+    pub fn start_with(name: &str, place: &str, flags: &str, plan: Plan) -> Archived {
         let node_flags: NodeFlags = format!("--archive {place} --archive-delay 1 {flags}")
             .split_whitespace()
             .map(str::to_owned)
@@ -66,7 +70,7 @@ impl Archived {
             node_flags: node_flags.clone(),
             initdb: vec!["--wal-segsize=1"],
             settings,
-            ..Plan::default()
+            ..plan
         };
         let cluster = Cluster::start_with(name, plan);
         execute(&cluster.server, "CREATE EXTENSION pg_quorum");
@@ -108,6 +112,32 @@ impl Archived {
             "{arguments}: {said}"
         );
         print!("{said}");
+    }
+
+    pub fn succeeds(&self, arguments: &str) -> bool {
+        capture(&mut self.command(arguments)).is_ok()
+    }
+
+    /// Returns the arguments for a drill.
+    pub fn drill(&self) -> String {
+        format!(
+            "archive drill --bindir {} --scratch {}",
+            self.cluster.server.binaries.postgres.display(),
+            self.cluster.layout.computes().display()
+        )
+    }
+
+    pub fn restart_nodes(&mut self, flags: &str) {
+        let flags = flags.split(' ').map(str::to_owned).collect();
+        (0..6).for_each(|node| self.cluster.stop_node(node));
+        (0..6).for_each(|node| self.cluster.start_node_with(node, &flags));
+    }
+
+    /// Waits until everything so far can be restored, and no problem is left.
+    pub fn wait_until_well(&self) {
+        wait_for("the archive is well", PATIENCE, || {
+            self.succeeds("archive status --wait 1min")
+        });
     }
 
     /// Waits for a condition on the row of `quorum.archive`.

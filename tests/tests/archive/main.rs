@@ -3,8 +3,10 @@
 
 mod archived;
 mod faults;
+mod identity;
 mod mock_s3;
 mod moments;
+mod one_member;
 mod s3;
 mod stores;
 mod way_back;

@@ -3,6 +3,7 @@
 
 mod claims;
 mod failures;
+mod identity;
 mod interleavings;
 mod store;
 mod world;

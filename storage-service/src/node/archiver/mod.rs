@@ -3,10 +3,12 @@
 //! * `turn`: whose turn it is. It only saves work: two members that upload at the same time do no harm
 //! * `watch`: the lag, the exchange of reports with the peers, and the file that remembers them
 //! * `wal`, `snapshots`: the uploads, which do not wait for each other
+//! * `access`: whether this member sees the same archive
 //!
 //! Invariant: only WAL at or below the VDL is uploaded. No commit waits for these tasks, and without new WAL they make no
 //! request.
 
+mod access;
 mod options;
 mod snapshots;
 mod turn;
@@ -15,11 +17,14 @@ mod watch;
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use archive::{Archive, ArchiveError, Identity, VolumeArchive};
+use futures::FutureExt;
 use parking_lot::Mutex;
 use types::{ArchiveReport, ArchiveSummary, Lsn, VolumeName};
 
@@ -69,6 +74,11 @@ struct State {
     wal_failure: Option<String>,
     snapshot_failure: Option<String>,
     wrong_clock: Option<String>,
+    access_failure: Option<String>,
+    /// The last panic of a task, while it is recent.
+    panic: Option<(String, Instant)>,
+    /// The WAL that this member has uploaded last.
+    last_upload: Option<Range<Lsn>>,
 }
 
 impl State {
@@ -79,7 +89,15 @@ impl State {
     }
 
     fn set_summary(&mut self, summary: ArchiveSummary, revision: u64) {
-        (self.summary, self.revision) = (summary, revision);
+        // Peers of release 0.1.0 do not pass the UUID on.
+        let archive_id = summary.archive_id.or(self.summary.archive_id);
+        (self.summary, self.revision) = (
+            ArchiveSummary {
+                archive_id,
+                ..summary
+            },
+            revision,
+        );
         self.waiting.retain(|(lsn, _)| *lsn > summary.archived_lsn);
     }
 }
@@ -115,13 +133,14 @@ impl Archiver {
         })
     }
 
-    /// Whether a restore would not reach `durable`, an upload is under way, or the report has not been saved.
+    /// Whether a restore would not reach `durable`, an upload is under way, the archive is not found, or the report has not been saved.
     pub(super) fn has_work(&self, durable: Lsn) -> bool {
         let state = self.state.lock();
         durable.is_valid()
             && (state.summary.archived_lsn < durable
                 || state.summary.snapshot_lsn.is_none()
                 || state.is_uploading_snapshot
+                || state.access_failure.is_some()
                 || state.saved_revision != state.revision)
     }
 }
@@ -140,6 +159,26 @@ pub(super) fn durable_end(segment: &Segment) -> Lsn {
 }
 
 impl Member {
+    /// Runs a task. If it panics, that is reported as a problem, and then passed on.
+    pub(super) async fn run<T: Future<Output = ()>>(self, name: &str, task: fn(Member) -> T) {
+        let (archiver, segment) = (Arc::clone(&self.archiver), Arc::clone(&self.segment));
+        let Err(panic) = AssertUnwindSafe(task(self)).catch_unwind().await else {
+            return;
+        };
+        let problem = format!("{name} has panicked: see the node's log");
+        let mut state = archiver.state.lock();
+        (state.panic, state.busy_since) = (Some((problem.clone(), Instant::now())), None);
+        // The task may be the one that publishes reports.
+        if let Some(report) = segment.archive.own() {
+            segment.archive.publish(ArchiveReport {
+                problem: Some(problem),
+                can_upload: false,
+                ..report
+            });
+        }
+        resume_unwind(panic);
+    }
+
     fn identity(&self) -> io::Result<Identity> {
         let base = self.segment.with_machine(|machine| machine.meta().base);
         let (volume, base) = self
@@ -155,22 +194,40 @@ impl Member {
         })
     }
 
+    fn summary(&self) -> ArchiveSummary {
+        self.archiver.state.lock().summary
+    }
+
     fn archived_lsn(&self) -> Lsn {
-        self.archiver.state.lock().summary.archived_lsn
+        self.summary().archived_lsn
     }
 
     /// Lists the archive, after beginning it if necessary, and publishes its summary.
     async fn refresh(&self) -> Result<VolumeArchive, ArchiveError> {
-        let before = self.archived_lsn();
-        let archive = self.archiver.settings.archive.claim(&self.identity()?).await?;
+        let before = self.summary();
+        let archive = self
+            .archiver
+            .settings
+            .archive
+            .resume(&self.identity()?, &before)
+            .await?;
         let mut listed = archive.summarize(&archive.inventory().await?).await?;
         self.publish(|summary| {
+            // A peer has reported another archive meanwhile.
+            if summary.archive_id != before.archive_id && !archive.may_be(summary) {
+                return;
+            }
             // WAL that was uploaded meanwhile counts, unless earlier WAL has been lost.
-            if (before..summary.archived_lsn).contains(&listed.archived_lsn) {
+            if archive.may_be(summary)
+                && (before.archived_lsn..summary.archived_lsn).contains(&listed.archived_lsn)
+            {
                 (listed.archived_lsn, listed.archived_at_us) = (summary.archived_lsn, summary.archived_at_us);
             }
             *summary = listed;
         });
+        if !archive.may_be(&self.summary()) {
+            return Err(ArchiveError::OtherArchive(archive.url().to_owned()));
+        }
         Ok(archive)
     }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use archive::{ArchiveError, DurableWal, Timestamp, check_clock};
+use archive::{ArchiveError, DurableWal, Timestamp, VolumeArchive, check_clock};
 use tokio::task::block_in_place;
 use types::Lsn;
 use wal::WalBuilder;
@@ -59,7 +59,9 @@ impl Member {
     /// Uploads one object. This usually needs no listing, so its time does not depend on the size of the archive.
     async fn upload_next(&self) -> Result<(), ArchiveError> {
         let archive = match self.archiver.settings.archive.claimed(&self.identity()?).await? {
-            Some(archive) if self.archived_lsn() >= self.range().start => archive,
+            Some(archive) if self.archived_lsn() >= self.range().start && self.has_end(&archive).await? => {
+                archive
+            }
             _ => self.refresh().await?,
         };
         self.wait_for_longer_logs().await;
@@ -75,6 +77,7 @@ impl Member {
             return Ok(());
         }
         let uploaded = archive.upload_wal(self, start..durable.end).await?;
+        self.archiver.state.lock().last_upload = Some(uploaded.range.clone());
         if uploaded.is_new {
             self.note(
                 |state| &mut state.wrong_clock,
@@ -91,13 +94,27 @@ impl Member {
         }
         self.publish(|summary| {
             // A listing may have found WAL lost meanwhile, which then comes first.
-            if (archived..uploaded.range.end).contains(&summary.archived_lsn) {
+            if archive.may_be(summary) && (archived..uploaded.range.end).contains(&summary.archived_lsn) {
                 summary.archived_lsn = uploaded.range.end;
                 summary.archived_at_us = Some(uploaded.object.written.0);
                 summary.bytes = summary.bytes.saturating_add(uploaded.object.bytes);
             }
         });
         Ok(())
+    }
+
+    /// Whether one request shows that this is the reported archive, and that it has the last WAL that was reported.
+    async fn has_end(&self, archive: &VolumeArchive) -> Result<bool, ArchiveError> {
+        let (summary, last_upload) = (self.summary(), self.archiver.state.lock().last_upload.clone());
+        let last_segment = archive
+            .identity
+            .facts
+            .wal_segment(Lsn(summary.archived_lsn.0.saturating_sub(1)));
+        let mut candidates = last_upload.into_iter().chain([last_segment]);
+        match candidates.find(|range| range.end == summary.archived_lsn) {
+            Some(last) if archive.id() == summary.archive_id => archive.has_wal_object(&last).await,
+            _ => Ok(false),
+        }
     }
 
     /// Before leaving a gap, waits for the peers that still have that log, or that have not been heard from.

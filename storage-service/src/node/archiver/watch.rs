@@ -18,6 +18,8 @@ const SLOW_UPLOAD_LIMIT: Duration = Duration::from_mins(10);
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(2);
 /// How much longer than the delay WAL may wait before that is reported as a problem.
 const LAG_PATIENCE: Duration = Duration::from_secs(30);
+/// How long to report a panic. The task is restarted sooner, so one that keeps panicking stays reported.
+const PANIC_MEMORY: Duration = Duration::from_mins(1);
 /// How often to save a report that has changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The most positions whose age is remembered. Later WAL counts as old as the last of them.
@@ -94,9 +96,9 @@ impl Member {
                 .push_back((durable, merged.map_or_else(Instant::now, |(_, since)| since)));
         }
         let continues_archive = log_begin <= archived || !archived.is_valid();
-        // The earlier members need a moment to be heard from.
-        let knows_peers = fit_since
-            .is_some_and(|since| since.elapsed() >= REPORT_LIFE || order.first() == Some(&segment.id()));
+        // The earlier members need a moment to be heard from. Even the first one must learn whether an archive has been begun.
+        let is_first = order.first() == Some(&segment.id()) && (state.revision > 0 || !peers.is_empty());
+        let knows_peers = fit_since.is_some_and(|since| since.elapsed() >= REPORT_LIFE || is_first);
         if knows_peers && turn::is_turn_of(segment.id(), continues_archive, &order, &peers) {
             state.turn_since.get_or_insert_with(Instant::now);
         } else {
@@ -122,24 +124,35 @@ impl Member {
             && peers
                 .values()
                 .all(|peer| peer.continues_archive || !peer.can_upload);
+        state.panic.take_if(|(_, at)| at.elapsed() >= PANIC_MEMORY);
+        let has_failed =
+            state.wal_failure.is_some() || state.access_failure.is_some() || state.panic.is_some();
         let report = ArchiveReport {
             url,
             summary: state.summary,
             revision: state.revision,
-            can_upload: fit_since.is_some() && state.wal_failure.is_none() && !is_stalled && !needs_help,
+            can_upload: fit_since.is_some() && !has_failed && !is_stalled && !needs_help,
             continues_archive,
             lag: state.lag(),
+            is_overdue: self.is_overdue(&state),
             problem: self.problem(&state),
         };
         segment.archive.publish(report.clone());
         report
     }
 
+    fn is_overdue(&self, state: &State) -> bool {
+        state.lag() > self.archiver.settings.delay + LAG_PATIENCE
+    }
+
     fn problem(&self, state: &State) -> Option<String> {
-        let is_late = state.lag() > self.archiver.settings.delay + LAG_PATIENCE;
-        let late = is_late.then(|| format!("WAL has been waiting for {} seconds", state.lag().as_secs()));
+        let late = self
+            .is_overdue(state)
+            .then(|| format!("WAL has been waiting for {} seconds", state.lag().as_secs()));
         let mut problem = [
+            &state.panic.as_ref().map(|(problem, _)| problem.clone()),
             &state.wal_failure,
+            &state.access_failure,
             &state.snapshot_failure,
             &state.wrong_clock,
             &late,

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use client::delete_volume;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::compare::compare;
 use super::restore::{RestoreFlags, Restored, Restoring};
 use crate::commands::compute::{DirectoryFlags, new_directory};
 use crate::invocation::Invocation;
@@ -63,6 +64,9 @@ pub async fn run(invocation: &Invocation<'_>, drill: &Drill) -> Result<bool> {
             "{} has no {program}: name the programs of PostgreSQL {major} with --bindir",
             bindir.display()
         );
+    }
+    if let Some(problem) = compare(invocation, &archive).await?.problem {
+        bail!("{problem}");
     }
     let restored = Restoring {
         invocation,

@@ -1,6 +1,9 @@
 //! `quorumctl archive`, and `quorumctl volume restore`.
 
+mod compare;
 mod drill;
+pub mod health;
+mod init;
 mod journal;
 mod progress;
 pub mod restore;
@@ -23,7 +26,7 @@ pub enum ArchiveCommand {
     Status(status::StatusFlags),
     /// Read and check everything that a restore could need
     #[command(
-        after_help = "Example:\n  quorumctl archive verify --from s3://backups/pg --volume shop\n\nThe exit status is 1 if anything is missing or damaged."
+        after_help = "Example:\n  quorumctl archive verify --from s3://backups/pg --volume shop\n\nThe exit status is 1 if anything is missing or damaged, or if the archive lags behind its volume."
     )]
     Verify(Source),
     /// Restore the volume, start a server on it, run pg_amcheck, and remove both again
@@ -31,13 +34,18 @@ pub enum ArchiveCommand {
         after_help = "Example:\n  quorumctl --nodes NODES archive drill --from s3://backups/pg --volume shop\n\nRun it as an account other than root, on a machine with PostgreSQL and the extension."
     )]
     Drill(drill::Drill),
+    /// Let the nodes begin a volume's archive again, after it was lost
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES --volume shop archive init\n\nA volume's first archive needs no such command."
+    )]
+    Init(Source),
 }
 
 impl ArchiveCommand {
     pub fn source(&self) -> &Source {
         match self {
             ArchiveCommand::Status(flags) => &flags.source,
-            ArchiveCommand::Verify(source) => source,
+            ArchiveCommand::Verify(source) | ArchiveCommand::Init(source) => source,
             ArchiveCommand::Drill(drill) => &drill.flags.source,
         }
     }
@@ -47,6 +55,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &ArchiveCommand) -> Resul
     match command {
         ArchiveCommand::Status(flags) => status::status(invocation, flags).await,
         ArchiveCommand::Verify(source) => status::verify(invocation, source).await,
+        ArchiveCommand::Init(source) => init::run(invocation, source).await,
         ArchiveCommand::Drill(drill) => drill::run(invocation, drill).await,
     }
 }

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, anyhow, bail};
 use archive::{Archive, Location, VolumeArchive};
 use clap::Args;
-use client::{ArchiveWatch, ListedVolume, LocatedVolume, VolumeList, locate_volume};
+use client::{ListedVolume, LocatedVolume, VolumeList, locate_volume};
 use types::{ArchiveReport, VolumeId, VolumeName};
 
+use super::health;
 use crate::invocation::Invocation;
 
 #[derive(Args, Debug)]
@@ -51,17 +52,22 @@ impl Source {
         }
     }
 
+    /// Returns the store, and the volume if the command line or the nodes determine it.
+    pub(super) async fn store(&self, invocation: &Invocation<'_>) -> Result<(Archive, Option<VolumeId>)> {
+        if let Some(location) = &self.from {
+            return Ok((self.archive(location)?, invocation.volume));
+        }
+        let (located, report) = ask_nodes(invocation).await?;
+        let location = report
+            .url
+            .parse()
+            .map_err(|error| anyhow!("invalid archive {}: {error}", report.url))?;
+        Ok((self.archive(&location)?, Some(located.volume)))
+    }
+
     pub async fn open(&self, invocation: &Invocation<'_>) -> Result<VolumeArchive> {
-        let Some(location) = &self.from else {
-            let (located, report) = ask_nodes(invocation).await?;
-            let location = report
-                .url
-                .parse()
-                .map_err(|error| anyhow!("invalid archive {}: {error}", report.url))?;
-            return Ok(self.archive(&location)?.open(located.volume).await?);
-        };
-        let archive = self.archive(location)?;
-        let volume = match invocation.volume {
+        let (archive, volume) = self.store(invocation).await?;
+        let volume = match volume {
             Some(volume) => volume,
             None => only_volume(&archive, None).await?,
         };
@@ -69,23 +75,24 @@ impl Source {
     }
 }
 
+/// Finds an archived volume on the nodes.
+pub async fn locate(invocation: &Invocation<'_>, volume: VolumeId) -> Result<LocatedVolume> {
+    let config = Invocation {
+        volume: Some(volume),
+        ..invocation.clone()
+    }
+    .config()?;
+    Ok(locate_volume(&config).await?)
+}
+
 /// Returns the volume, and its members' report on the archive.
 pub async fn ask_nodes(invocation: &Invocation<'_>) -> Result<(LocatedVolume, ArchiveReport)> {
-    let config = invocation.config()?;
-    let located = locate_volume(&config)
+    let located = locate_volume(&invocation.config()?)
         .await
         .context("without --from, the volume's nodes must answer")?;
-    let mut membership = located.membership.clone();
-    for (address, status) in located.members() {
-        membership.found(status.segment, &status.az, address);
-    }
-    let report = ArchiveWatch::default()
-        .query(located.volume, &membership, &config.transport)
-        .await;
-    Ok((
-        located,
-        report.context("the volume is not archived: start its nodes with --archive")?,
-    ))
+    let report =
+        health::report(&located).context("the volume is not archived: start its nodes with --archive")?;
+    Ok((located, report))
 }
 
 async fn only_volume(archive: &Archive, name: Option<&VolumeName>) -> Result<VolumeId> {

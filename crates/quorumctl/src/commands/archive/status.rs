@@ -5,10 +5,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use archive::Timestamp;
 use clap::Args;
+use client::LocatedVolume;
+use input::Seconds;
 use serde::Serialize;
 use serde_json::json;
 use types::{ArchiveReport, ArchiveSummary, Lsn, VolumeId};
 
+use super::compare::compare;
+use super::health::{archive_health, volume_end};
 use super::progress::Progress;
 use super::source::{Source, ask_nodes};
 use crate::invocation::Invocation;
@@ -21,9 +25,9 @@ const POLL: Duration = Duration::from_millis(500);
 pub struct StatusFlags {
     #[command(flatten)]
     pub source: Source,
-    /// First wait, at most this long, until every commit so far can be restored
+    /// First wait, at most this long (such as 90 or 2min), until every commit so far can be restored
     #[arg(long, value_name = "SECONDS", conflicts_with = "from")]
-    wait: Option<u64>,
+    wait: Option<Seconds>,
 }
 
 #[derive(Serialize)]
@@ -42,7 +46,9 @@ struct StatusRow {
     missing_wal: Vec<(Lsn, Lsn)>,
     /// Only the nodes know these.
     lag_seconds: Option<f64>,
+    volume_lsn: Option<Lsn>,
     problem: Option<String>,
+    remedy: Option<&'static str>,
 }
 
 impl StatusRow {
@@ -61,7 +67,9 @@ impl StatusRow {
             gaps: summary.gaps,
             missing_wal: Vec::new(),
             lag_seconds: None,
+            volume_lsn: None,
             problem: None,
+            remedy: None,
         }
     }
 
@@ -93,8 +101,10 @@ impl StatusRow {
                 .iter()
                 .map(|(start, end)| ("missing WAL", format!("{start} to {end}"))),
         );
+        lines.extend(self.volume_lsn.map(|lsn| ("end of the volume", lsn.to_string())));
         lines.extend(self.lag_seconds.map(|seconds| ("lag", format!("{seconds:.0} s"))));
         lines.extend(self.problem.clone().map(|problem| ("problem", problem)));
+        lines.extend(self.remedy.map(|remedy| ("remedy", remedy.to_owned())));
         lines
             .iter()
             .map(|(name, value)| format!("{name:<20} {value}\n"))
@@ -105,8 +115,11 @@ impl StatusRow {
 pub async fn status(invocation: &Invocation<'_>, flags: &StatusFlags) -> Result<bool> {
     let row = if flags.source.is_named() {
         let archive = flags.source.open(invocation).await?;
+        let compared = compare(invocation, &archive).await?;
         let inventory = archive.inventory().await?;
         StatusRow {
+            volume_lsn: compared.volume_lsn,
+            problem: compared.problem,
             missing_wal: inventory
                 .gaps()
                 .into_iter()
@@ -119,11 +132,14 @@ pub async fn status(invocation: &Invocation<'_>, flags: &StatusFlags) -> Result<
             )
         }
     } else {
-        let (volume, report) = report_of_nodes(invocation, flags.wait.map(Duration::from_secs)).await?;
+        let (located, report) = report_of_nodes(invocation, flags.wait.map(|wait| wait.0)).await?;
+        let health = archive_health(&located);
         StatusRow {
             lag_seconds: Some(report.lag.as_secs_f64()),
-            problem: report.problem,
-            ..StatusRow::of(volume, &report.url, report.summary)
+            volume_lsn: volume_end(&located),
+            problem: health.problem,
+            remedy: health.remedy,
+            ..StatusRow::of(located.volume, &report.url, report.summary)
         }
     };
     if invocation.json {
@@ -134,26 +150,25 @@ pub async fn status(invocation: &Invocation<'_>, flags: &StatusFlags) -> Result<
     Ok(row.gaps == 0 && row.snapshot_lsn.is_some() && row.problem.is_none())
 }
 
-async fn report_of_nodes(
+/// With `wait`, returns only when every commit before the call can be restored.
+pub async fn report_of_nodes(
     invocation: &Invocation<'_>,
     wait: Option<Duration>,
-) -> Result<(VolumeId, ArchiveReport)> {
+) -> Result<(LocatedVolume, ArchiveReport)> {
     let (began, mut wanted) = (Instant::now(), Lsn::MAX);
     loop {
         let (located, report) = ask_nodes(invocation).await?;
-        // The nodes may not know yet that the last commit is durable. A takeover may cut the longest log.
-        wanted = located
-            .members()
-            .map(|(_, status)| (status.started, status.scl))
-            .max()
-            .map_or(wanted, |(_, scl)| scl.min(wanted));
+        wanted = volume_end(&located).map_or(wanted, |end| end.min(wanted));
         let is_reached = report.summary.archived_lsn >= wanted && report.summary.snapshot_lsn.is_some();
         match wait.filter(|_| !is_reached) {
-            None => return Ok((located.volume, report)),
+            None => return Ok((located, report)),
             Some(wait) if began.elapsed() < wait => tokio::time::sleep(POLL).await,
             Some(_) => bail!(
-                "a restore cannot reach {wanted} yet: {}",
-                report.problem.as_deref().unwrap_or("the nodes report no problem")
+                "a restore cannot reach the end of the volume yet: {}",
+                archive_health(&located)
+                    .problem
+                    .as_deref()
+                    .unwrap_or("the nodes report no problem")
             ),
         }
     }
@@ -161,9 +176,11 @@ async fn report_of_nodes(
 
 pub async fn verify(invocation: &Invocation<'_>, source: &Source) -> Result<bool> {
     let (archive, progress) = (source.open(invocation).await?, Progress::new("reading"));
-    let found = archive
+    let mut found = archive
         .verify(&|done, total| progress.report(done, total))
         .await?;
+    let compared = compare(invocation, &archive).await?;
+    found.problems.extend(compared.problem);
     if found.problems.is_empty()
         && let Err(error) = archive.note_verified().await
     {
@@ -175,6 +192,7 @@ pub async fn verify(invocation: &Invocation<'_>, source: &Source) -> Result<bool
             "snapshots": found.snapshots,
             "file_bytes": found.file_bytes,
             "wal_bytes": found.wal_bytes,
+            "volume_lsn": compared.volume_lsn,
             "problems": found.problems,
         }))?;
     } else {
