@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use types::Lsn;
-use wal::{RecordRun, WalSplitter};
+use wal::{CheckpointState, Record, RecordRun, Rmgr, WalSplitter};
 
 use crate::inventory::wal_name;
 use crate::{ArchiveError, Inventory, Result, Timestamp, VolumeArchive, blocking};
@@ -155,6 +155,17 @@ impl VolumeArchive {
 
     fn damaged_wal(&self, range: &Range<Lsn>, problem: impl ToString) -> ArchiveError {
         ArchiveError::damaged(&self.full_name(&wal_name(&self.identity.facts, range)), problem)
+    }
+
+    /// Returns the time of a checkpoint record, which is rounded down to seconds.
+    pub(crate) fn checkpoint_time(&self, (start, end, bytes): (Lsn, Lsn, &[u8])) -> Option<Timestamp> {
+        let record = Record::parse(start, end, bytes, self.identity.facts.pg_major).ok();
+        let (record, mut state) = (
+            record.filter(|record| record.rmgr == Rmgr::Xlog)?,
+            CheckpointState::default(),
+        );
+        state.track(&record).ok()?;
+        (state.last_checkpoint == start).then(|| Timestamp(state.checkpoint.time.saturating_mul(1_000_000)))
     }
 
     pub(crate) fn transaction_time(&self, (start, end, record): (Lsn, Lsn, &[u8])) -> Option<Timestamp> {

@@ -55,6 +55,19 @@ impl VolumeArchive {
     /// # Errors
     /// The store fails, the target is outside of the archive, or something is missing or damaged.
     pub async fn plan_restore(&self, target: Target, progress: &dyn Fn(u64, u64)) -> Result<RestorePlan> {
+        self.plan_restore_within(target, Lsn::MAX, progress).await
+    }
+
+    /// Does the same for a caller who knows that all transactions up to the target's time end at or below `horizon`.
+    ///
+    /// # Errors
+    /// As for [`VolumeArchive::plan_restore`].
+    pub async fn plan_restore_within(
+        &self,
+        target: Target,
+        horizon: Lsn,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<RestorePlan> {
         let target = match target {
             Target::Lsn(lsn) => {
                 Target::Lsn(wal::WalLayout::new(&self.identity.facts).end_of_records_below(lsn))
@@ -63,7 +76,9 @@ impl VolumeArchive {
         };
         let inventory = self.inventory().await?;
         let manifest = self.choose_snapshot(&inventory, target).await?;
-        let mut plan = self.plan_from(&inventory, &manifest, target, progress).await?;
+        let mut plan = self
+            .plan_from(&inventory, &manifest, target, horizon, progress)
+            .await?;
         // A snapshot is dated by its last commit, so it may contain the beginning of a later DROP DATABASE.
         while matches!(target, Target::Time(_)) && plan.end == plan.snapshot.applied {
             let below = Target::Lsn(Lsn(plan.end.0.saturating_sub(1)));
@@ -73,7 +88,10 @@ impl VolumeArchive {
                 {
                     break;
                 }
-                Ok(previous) => self.plan_from(&inventory, &previous, target, progress).await,
+                Ok(previous) => {
+                    self.plan_from(&inventory, &previous, target, horizon, progress)
+                        .await
+                }
                 Err(error) => Err(error),
             };
             match earlier {
@@ -90,6 +108,7 @@ impl VolumeArchive {
         inventory: &Inventory,
         manifest: &Manifest,
         target: Target,
+        horizon: Lsn,
         progress: &dyn Fn(u64, u64),
     ) -> Result<RestorePlan> {
         let SnapshotName {
@@ -108,7 +127,10 @@ impl VolumeArchive {
             time: manifest.time,
         };
         let (mut records, mut read) = (self.records(inventory, log_from..limit), applied);
+        let mut last_checkpoint = None;
         while let Some(run) = records.next_run().await? {
+            let checkpoints = run.iter().filter_map(|record| self.checkpoint_time(record));
+            last_checkpoint = checkpoints.last().or(last_checkpoint);
             for record in run.iter().filter(|(_, end, _)| *end > applied) {
                 read = record.1;
                 let Some(time) = self.transaction_time(record) else {
@@ -126,7 +148,12 @@ impl VolumeArchive {
             lsn: read,
         };
         match target {
-            Target::Time(wanted) if wanted == plan.time => Ok(plan),
+            // What was acknowledged before a checkpoint began is before its record.
+            Target::Time(wanted)
+                if wanted == plan.time || Some(wanted) < last_checkpoint || read >= horizon =>
+            {
+                Ok(plan)
+            }
             Target::Time(_) => inventory.check_wal(limit..inventory.end()).and(Err(too_late)),
             Target::Lsn(lsn) if lsn > limit => Err(too_late),
             Target::Lsn(_) | Target::End => Ok(RestorePlan { end: read, ..plan }),

@@ -13,7 +13,7 @@ use crate::{
 };
 
 const ZONES: usize = 3;
-const MEMBERS_PER_ZONE: usize = 2;
+pub(crate) const MEMBERS_PER_ZONE: usize = 2;
 /// The number of a volume's members while none is being replaced.
 pub(crate) const MEMBERS: usize = ZONES * MEMBERS_PER_ZONE;
 

@@ -37,6 +37,7 @@ mod observe;
 mod pages;
 mod probe;
 mod restore;
+mod restore_nodes;
 mod slots;
 mod state;
 mod status;
@@ -67,6 +68,7 @@ pub use probe::{NodeReport, probe};
 pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::{Attachment, Fenced};
 pub use restore::{Restore, RestoreError};
+pub use restore_nodes::{RestoreNodesError, choose_restore_nodes};
 pub use slots::{DurableSlots, SlotsError, update_slots};
 pub use state::{
     ImageEvent, ImageReader, StateError, WalChunk, WalReader, compute_image, control_file, read_wal,

@@ -97,7 +97,13 @@ impl Restore {
                 own.set(bytes);
                 progress(done.iter().map(Cell::get).fold(bytes, u64::min));
             };
-            let outcome = self.call(&member.address, step.clone(), &report).await;
+            // A segment there would keep the wrong name and zone.
+            let outcome = match member.is_unnamed() {
+                true => Err(CallError::Unreachable(
+                    "it was down when the restore began".to_owned(),
+                )),
+                false => self.call(&member.address, step.clone(), &report).await,
+            };
             own.set(u64::MAX);
             outcome
         });
@@ -109,7 +115,12 @@ impl Restore {
                 .filter_map(|(member, outcome)| Some((member, outcome.as_ref().err()?)))
         };
         let failed = failures().count();
-        match failures().min_by_key(|(_, error)| !error.may_succeed_later()) {
+        // Nodes that are down do not explain a failure that the others' refusals would cause alone.
+        let refusals = failures().filter(|(_, error)| !error.may_succeed_later()).count();
+        let is_refused = members.len() - refusals < write_quorum(members.len());
+        match failures()
+            .min_by_key(|(member, error)| (member.is_unnamed(), error.may_succeed_later() == is_refused))
+        {
             Some((member, error)) if members.len() - failed < write_quorum(members.len()) => {
                 Err(RestoreError {
                     failed,

@@ -45,6 +45,24 @@ pub struct SegmentMember {
     pub way: Way,
 }
 
+impl SegmentMember {
+    /// Returns a member for a node that has never answered. No such segment exists, so healing replaces it.
+    pub fn unnamed(address: &str) -> SegmentMember {
+        SegmentMember {
+            segment: SegmentId::random(),
+            node: NodeName(format!("unknown@{address}")),
+            az: AzName("unknown".to_owned()),
+            address: address.to_owned(),
+            way: Way::Stays,
+        }
+    }
+
+    /// Whether only the address is known, so that any node there is the member's.
+    pub fn is_unnamed(&self) -> bool {
+        self.node.0.strip_prefix("unknown@") == Some(&self.address)
+    }
+}
+
 /// The segments of a volume, and where they were last found.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Membership {

@@ -2,10 +2,12 @@
 //! `crates/archive/tests`.
 
 mod archived;
+mod drills;
 mod faults;
 mod identity;
 mod mock_s3;
 mod moments;
+mod needed;
 mod one_member;
 mod s3;
 mod stores;

@@ -9,6 +9,7 @@ use std::{fs, io};
 use archive::{Archive, DurableWal, Identity, Location, Timestamp, VolumeArchive};
 use deployment::Binaries;
 use pg_quorum_tests::wait_for;
+use storage_service::node::{ArchiveOptions, NodeConfig};
 use tempfile::{NamedTempFile, TempDir};
 use types::{Base, ClusterFacts, Lsn, PgMajor, VolumeId};
 use uuid::Uuid;
@@ -241,5 +242,29 @@ async fn wal_fetch_can_tell_a_failure_from_the_end_of_the_archive() {
         )
         .output();
         assert_eq!(output.unwrap().status.code(), Some(status), "{flags}");
+    }
+}
+
+#[test]
+fn periods_have_units_and_bare_numbers_keep_their_meaning() {
+    let periods = |entries: &str| {
+        let file = serde_json::from_str(&format!(r#"{{"archive": "/backups", {entries}}}"#)).ok()?;
+        let mut nodes = [NodeConfig::new("a", "a", String::new(), "/data".into())];
+        ArchiveOptions::default().apply(&file, &mut nodes).ok()?;
+        let settings = nodes[0].archive.take()?;
+        Some([settings.retention, settings.delay, settings.snapshot_period].map(|period| period.as_secs()))
+    };
+    for entries in [
+        r#""archive_days": 2, "archive_delay": 60, "archive_snapshot_seconds": 3600"#,
+        r#""archive_days": "48h", "archive_delay": "1min", "archive_snapshot_seconds": "1h""#,
+    ] {
+        assert_eq!(periods(entries), Some([172_800, 60, 3600]));
+    }
+    for entry in [
+        r#""archive_days": "7h""#,
+        r#""archive_days": 36"#,
+        r#""archive_delay": "30ms""#,
+    ] {
+        assert_eq!(periods(entry), None, "{entry}");
     }
 }

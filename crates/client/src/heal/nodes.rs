@@ -72,7 +72,7 @@ impl Nodes {
             // Another node at the member's address knows nothing about it.
             let node = answers
                 .get(&member.segment)
-                .filter(|status| status.node == member.node);
+                .filter(|status| status.node == member.node || member.is_unnamed());
             let segment = node.and_then(|node| node.segment(member.segment));
             let seen = view
                 .members

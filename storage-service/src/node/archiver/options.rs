@@ -1,17 +1,19 @@
 //! The flags for the archive, which are also entries of the configuration file.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use archive::{Archive, RETENTION_DAYS};
 use clap::Args;
+use input::{Days, Seconds};
 use serde::Deserialize;
 
 use super::ArchiveSettings;
 use crate::node::NodeConfig;
 
-const DAY_SECONDS: u64 = 24 * 3600;
+const SECOND: Duration = Duration::from_secs(1);
+const DAY: Duration = Duration::from_hours(24);
 
 #[derive(Args, Deserialize, Clone, Debug, Default)]
 pub struct ArchiveOptions {
@@ -25,19 +27,23 @@ pub struct ArchiveOptions {
     /// Encrypt the archive with the key in this file: 64 hexadecimal digits. Nothing can be restored without it.
     #[arg(long, value_name = "FILE")]
     archive_key: Option<PathBuf>,
-    /// Keep what is needed to restore any moment of this many days, from 1 to 35 (default: 7).
+    /// Keep what is needed to restore any moment of this many days, from 1 to 35 (default: 7d).
     #[arg(long, value_name = "DAYS")]
-    archive_days: Option<u64>,
-    /// Archive WAL after this long, even if its WAL segment is not complete (default: 30).
+    archive_days: Option<Days>,
+    /// Archive WAL after this long, even if its WAL segment is not complete (default: 30s).
     #[arg(long, value_name = "SECONDS")]
-    archive_delay: Option<u64>,
-    /// Archive a snapshot of a volume that changes at least this often (default: 86400, one day).
+    archive_delay: Option<Seconds>,
+    /// Archive a snapshot of a volume that changes at least this often (default: 1d).
     #[arg(long, value_name = "SECONDS")]
-    archive_snapshot_seconds: Option<u64>,
-    /// Also permit restores from this archive, with the same credentials and key. May be given several times.
+    archive_snapshot_seconds: Option<Seconds>,
+    /// Also permit restores from this archive, with the same credentials. May be given several times.
     #[arg(long, value_name = "URL")]
     #[serde(default)]
     restore_from: Vec<String>,
+    /// An earlier key, for an archive in --restore-from. May be given several times.
+    #[arg(long, value_name = "FILE")]
+    #[serde(default)]
+    restore_key: Vec<PathBuf>,
     /// Test only: use this retention in place of --archive-days.
     #[arg(long, value_name = "SECONDS")]
     #[serde(skip)]
@@ -55,48 +61,63 @@ impl ArchiveOptions {
             .as_deref()
             .or(file.archive_credentials.as_deref());
         let key = self.archive_key.as_deref().or(file.archive_key.as_deref());
-        let open = |url: &String| {
+        let open = |url: &String, key: Option<&Path>| {
             let location = url.parse().map_err(|error| anyhow!("invalid archive: {error}"))?;
             anyhow::Ok(Archive::at(&location, credentials, key)?)
         };
-        let days = self.archive_days.or(file.archive_days).unwrap_or(7);
+        let retention = self
+            .archive_days
+            .or(file.archive_days)
+            .map_or(7 * DAY, |days| days.0);
+        let days = retention.div_duration_f64(DAY);
         ensure!(
-            RETENTION_DAYS.contains(&days),
+            [days.floor(), days.ceil()]
+                .iter()
+                .all(|days| RETENTION_DAYS.contains(&(*days as u64))),
             "invalid --archive-days {days}: expected 1 to 35"
         );
-        let seconds = |name: &str, seconds: u64| {
+        let period = |name: &str, given: Option<Seconds>, default: Duration| {
+            let period = given.map_or(default, |given| given.0);
             ensure!(
-                (1..=DAY_SECONDS).contains(&seconds),
-                "invalid {name} {seconds}: expected 1 to {DAY_SECONDS}"
+                (SECOND..=DAY).contains(&period),
+                "invalid {name} {period:?}: expected 1s to 1d"
             );
-            Ok(Duration::from_secs(seconds))
+            Ok(period)
         };
-        let delay = seconds(
+        let delay = period(
             "--archive-delay",
-            self.archive_delay.or(file.archive_delay).unwrap_or(30),
+            self.archive_delay.or(file.archive_delay),
+            30 * SECOND,
         )?;
-        let period = self
-            .archive_snapshot_seconds
-            .or(file.archive_snapshot_seconds)
-            .unwrap_or(DAY_SECONDS);
-        let snapshot_period = seconds("--archive-snapshot-seconds", period)?;
+        let snapshot_period = period(
+            "--archive-snapshot-seconds",
+            self.archive_snapshot_seconds.or(file.archive_snapshot_seconds),
+            DAY,
+        )?;
         let archive = self
             .archive
             .as_ref()
             .or(file.archive.as_ref())
-            .map(open)
+            .map(|url| open(url, key))
             .transpose()?;
         let settings = archive.map(|archive| ArchiveSettings {
             archive,
             delay,
-            retention: Duration::from_secs(self.test_archive_seconds.unwrap_or(days * DAY_SECONDS)),
+            retention: self.test_archive_seconds.map_or(retention, Duration::from_secs),
             snapshot_period,
         });
+        // Each archive with each key, and without one. A restore uses the combination that opens its volume.
+        let earlier_keys = self
+            .restore_key
+            .iter()
+            .chain(&file.restore_key)
+            .map(PathBuf::as_path);
+        let keys: Vec<_> = earlier_keys.chain(key).map(Some).chain([None]).collect();
         let restore_from = self
             .restore_from
             .iter()
             .chain(&file.restore_from)
-            .map(open)
+            .flat_map(|url| keys.iter().map(move |key| open(url, *key)))
             .collect::<Result<Vec<_>>>()?;
         for node in nodes {
             node.archive.clone_from(&settings);

@@ -117,19 +117,29 @@ impl Segments {
 
     async fn open_archive(&self, request: &RestoreRequest) -> Result<VolumeArchive, NoAnswer> {
         let own = self.config.archive.iter().map(|settings| &settings.archive);
-        let Some(archive) = own
+        let mut lack =
+            "may not read this archive: name it in the node's --archive or --restore-from".to_owned();
+        for archive in own
             .chain(&self.config.restore_from)
-            .find(|archive| archive.url == request.url)
-        else {
-            return Err(self.refuse(
-                Refusal::NotMember,
-                "may not read this archive: name it in the node's --archive or --restore-from",
-            ));
-        };
-        archive
-            .open(request.original)
-            .await
-            .map_err(|error| self.archive_failure(&error))
+            .filter(|archive| archive.url == request.url)
+        {
+            lack = match archive.open(request.original).await {
+                Err(ArchiveError::KeyNeeded(key)) => {
+                    format!(
+                        "lacks the key {key}: name the archive in the node's --restore-from, and the key in --restore-key"
+                    )
+                }
+                Err(ArchiveError::NotEncrypted) => {
+                    "reads an archive that is not encrypted only if its --restore-from names it".to_owned()
+                }
+                // Without `volume.json`, only the right key finds a manifest.
+                Err(error @ (ArchiveError::Missing(_) | ArchiveError::Damaged { .. })) => {
+                    format!("cannot open the archive: {error}")
+                }
+                opened => return opened.map_err(|error| self.archive_failure(&error)),
+            };
+        }
+        Err(self.refuse(Refusal::NotMember, &lack))
     }
 
     /// Keeps what an earlier call has fetched of the same snapshot, unless it has been opened.

@@ -45,6 +45,7 @@ pub fn rank_candidates<'a>(
         others.all(|member| member.node != candidate.node)
     };
     let fits = |candidate: &&Candidate| match cause {
+        Cause::Gone if old.is_unnamed() => candidate.address == old.address,
         Cause::Gone => candidate.az == old.az,
         Cause::Unavailable => candidate.az == old.az && candidate.node != old.node,
         Cause::Ordered(address) => candidate.address == *address,

@@ -1,5 +1,5 @@
 //! The file in which a restore notes its choices, so that the same command continues it. It is in the user's directory
-//! `pg_quorum/restores`, and is removed when the restore has ended.
+//! `pg_quorum/restores`, and is removed when the restore has ended. That of a drill stays until all that it has created is gone.
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -21,6 +21,28 @@ pub struct Choices {
     pub nodes: Vec<SegmentMember>,
     /// Noted before any segment is completed, so that all of them get the same.
     pub fetched: Option<(RestorePlan, Membership)>,
+    #[serde(default)]
+    pub drill: Option<(DrillNote, RestorePlan)>,
+}
+
+/// The facts with which another process can clean up after a drill.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct DrillNote {
+    pub original: VolumeId,
+    pub addresses: Vec<String>,
+    pub bindir: PathBuf,
+    pub scratch: PathBuf,
+    pub is_token_issued: bool,
+}
+
+const DRILL_PREFIX: &str = "drill-";
+
+fn directory() -> Result<PathBuf> {
+    let directory = KnownNodes::path()
+        .context("set HOME or XDG_CONFIG_HOME, where a restore notes its progress")?
+        .with_file_name("restores");
+    fs::create_dir_all(&directory).with_context(|| format!("could not create {}", directory.display()))?;
+    Ok(directory)
 }
 
 pub struct Journal {
@@ -31,14 +53,28 @@ pub struct Journal {
 impl Journal {
     /// Locks the journal of the restore that `command` describes.
     pub fn open(command: &str) -> Result<Journal> {
-        let directory = KnownNodes::path()
-            .context("set HOME or XDG_CONFIG_HOME, where a restore notes its progress")?
-            .with_file_name("restores");
         let mut hasher = DefaultHasher::new();
         command.hash(&mut hasher);
-        let path = directory.join(format!("{:016x}.json", hasher.finish()));
-        let lock = fs::create_dir_all(&directory).and_then(|()| File::create(path.with_extension("lock")));
-        let lock = lock.with_context(|| format!("could not write to {}", directory.display()))?;
+        Journal::lock(directory()?.join(format!("{:016x}.json", hasher.finish())))
+    }
+
+    /// Locks a new journal. A drill is never continued, because it measures a whole restore.
+    pub fn for_drill() -> Result<Journal> {
+        Journal::lock(directory()?.join(format!("{DRILL_PREFIX}{}.json", uuid::Uuid::new_v4())))
+    }
+
+    /// Locks the journals of the drills that no longer run.
+    pub fn of_ended_drills() -> Result<Vec<Journal>> {
+        let entries = fs::read_dir(directory()?)?.flatten();
+        let drills = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DRILL_PREFIX));
+        Ok(drills
+            .filter_map(|entry| Journal::lock(entry.path().with_extension("json")).ok())
+            .collect())
+    }
+
+    fn lock(path: PathBuf) -> Result<Journal> {
+        let lock = File::create(path.with_extension("lock"))
+            .with_context(|| format!("could not lock {}", path.display()))?;
         lock.try_lock().context("the same restore is running already")?;
         Ok(Journal { path, _lock: lock })
     }

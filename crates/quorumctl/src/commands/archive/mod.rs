@@ -2,9 +2,13 @@
 
 mod compare;
 mod drill;
+mod drill_cleanup;
+mod drill_server;
 pub mod health;
 mod init;
+mod interrupt;
 mod journal;
+mod plan;
 mod progress;
 pub mod restore;
 mod source;

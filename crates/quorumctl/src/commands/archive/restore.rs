@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use archive::{RestorePlan, Target, Timestamp, VolumeArchive};
 use clap::Args;
 use client::{
-    ClientConfig, Restore, RestoreRequest, RestoreStep, Transport, VolumeList, choose_nodes,
+    ClientConfig, Restore, RestoreRequest, RestoreStep, Transport, VolumeList, choose_restore_nodes,
     new_system_identifier,
 };
 use serde::Serialize;
@@ -20,7 +20,9 @@ use token::TokenFile;
 use types::{Lsn, Membership, NodeName, VolumeId, VolumeName};
 
 use super::Source;
-use super::journal::{Choices, Journal};
+use super::interrupt::interruptible;
+use super::journal::{Choices, DrillNote, Journal};
+use super::plan::plan;
 use super::progress::Progress;
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text};
@@ -51,7 +53,7 @@ pub struct RestoreFlags {
     /// A token for a new volume, which becomes the restored one [default: issue one, if the authority's token.key is
     /// beside the file of --token]
     #[arg(long, value_name = "FILE")]
-    new_token: Option<PathBuf>,
+    pub(super) new_token: Option<PathBuf>,
 }
 
 impl RestoreFlags {
@@ -63,7 +65,7 @@ impl RestoreFlags {
     }
 
     /// Removes the token of a volume that is gone, unless it is the user's own.
-    pub fn remove_issued(&self, token: Option<&PathBuf>) {
+    fn remove_issued(&self, token: Option<&PathBuf>) {
         if let (Some(issued), None) = (token, &self.new_token) {
             drop(fs::remove_file(issued));
         }
@@ -89,15 +91,18 @@ pub struct Restored {
 
 pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Result<bool> {
     let archive = command.flags.source.open(invocation).await?;
-    let restored = Restoring {
+    let restoring = Restoring {
         invocation,
         flags: &command.flags,
         archive,
         name: command.name.clone(),
-        is_drill: false,
-    }
-    .run()
-    .await?;
+        drill: None,
+    };
+    let journal = restoring.journal()?;
+    let restored = interruptible(restoring.run(&journal))
+        .await
+        .map_err(|error| with_next_steps(error, &journal))?;
+    journal.remove()?;
     for node in &restored.missing_nodes {
         eprintln!(
             "quorumctl: the volume has no segment on {node} yet; its server or `quorumctl heal` repairs that"
@@ -112,16 +117,28 @@ pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Resul
     print_text(&format!("{}\n", restored.volume)).map(|()| true)
 }
 
+fn with_next_steps(error: anyhow::Error, journal: &Journal) -> anyhow::Error {
+    let Some(choices) = journal.load() else {
+        return error;
+    };
+    let volume = choices.fetched.map(|_| format!("volume {} and ", choices.volume));
+    anyhow!(
+        "{error:#}\nRepeat the command to continue. To begin again, delete {}the file {}",
+        volume.unwrap_or_default(),
+        journal.path.display()
+    )
+}
+
 pub struct Restoring<'a> {
     pub invocation: &'a Invocation<'a>,
     pub flags: &'a RestoreFlags,
     pub archive: VolumeArchive,
     pub name: Option<VolumeName>,
-    pub is_drill: bool,
+    pub drill: Option<DrillNote>,
 }
 
 /// A token for the original that was issued for this command, and is removed with it.
-struct IssuedToken(TokenFile);
+pub struct IssuedToken(TokenFile);
 
 impl Drop for IssuedToken {
     fn drop(&mut self) {
@@ -130,41 +147,45 @@ impl Drop for IssuedToken {
 }
 
 impl Restoring<'_> {
-    pub async fn run(&self) -> Result<Restored> {
+    /// Locks the journal that the same command has had before.
+    fn journal(&self) -> Result<Journal> {
+        let command = (
+            self.invocation.addresses()?,
+            self.archive.url(),
+            self.archive.identity.volume,
+            self.flags.target(),
+            &self.name,
+            &self.flags.new_token,
+            self.drill.is_some(),
+        );
+        Journal::open(&format!("{command:?}"))
+    }
+
+    /// The caller removes the journal after a success.
+    pub async fn run(&self, journal: &Journal) -> Result<Restored> {
         let (began, original, target) = (Instant::now(), self.archive.identity.volume, self.flags.target());
+        if let Target::Time(time) = target {
+            eprintln!("the target is {time}");
+        }
         let config = Invocation {
             volume: Some(original),
             ..self.invocation.clone()
         }
         .config()?;
-        let command = (
-            &config.nodes,
-            self.archive.url(),
-            original,
-            target,
-            &self.name,
-            &self.flags.new_token,
-            self.is_drill,
-        );
-        let journal = Journal::open(&format!("{command:?}"))?;
         let earlier = journal
             .load()
             .filter(|choices| choices.token.as_ref().is_none_or(|token| token.exists()));
-        let checking = Progress::new("checking the WAL");
         let plan = match earlier.as_ref().and_then(|choices| choices.fetched.as_ref()) {
             Some((plan, _)) => *plan,
-            None => {
-                self.archive
-                    .plan_restore(target, &|done, total| checking.report(done, total))
-                    .await?
-            }
+            None => plan(self.invocation, &self.archive, target).await?,
         };
         let (verb, mut choices) = match earlier {
             Some(choices) => ("continuing to restore", choices),
-            None => ("restoring", self.choose(&config).await?),
+            None => ("restoring", self.choose(&config, plan).await?),
         };
         journal.save(&choices)?;
-        let (restore, _issued) = self.prepare(&config, &choices, &plan);
+        let (mut restore, _issued) = prepare(&config, original, &choices, &plan);
+        (restore.request.name, restore.request.url) = (self.name.clone(), self.archive.url().to_owned());
         let wal_bytes = plan.end.bytes_since(plan.snapshot.applied);
         eprintln!(
             "{verb} up to {} (LSN {}): {} of pages, {} of WAL",
@@ -175,15 +196,14 @@ impl Restoring<'_> {
         );
         let membership = match choices.fetched.take() {
             Some((_, membership)) => membership,
-            None => self.fetch(&restore, &choices, &plan, &journal).await?,
+            None => self.fetch(&restore, &choices, &plan, journal).await?,
         };
         choices.fetched = Some((plan, membership.clone()));
         journal.save(&choices)?;
         let replaying = Progress::new("replaying the WAL");
-        let missing_nodes = restore.complete(&membership, &|done| replaying.report(done, wal_bytes)).await.map_err(|error| {
-            anyhow!("{error}\nRepeat the command to continue. To begin again, delete volume {} and the file {}", choices.volume, journal.path.display())
-        })?;
-        journal.remove()?;
+        let missing_nodes = restore
+            .complete(&membership, &|done| replaying.report(done, wal_bytes))
+            .await?;
         Ok(Restored {
             volume: choices.volume,
             name: self.name.clone(),
@@ -199,13 +219,13 @@ impl Restoring<'_> {
         })
     }
 
-    async fn choose(&self, config: &ClientConfig) -> Result<Choices> {
+    async fn choose(&self, config: &ClientConfig, plan: RestorePlan) -> Result<Choices> {
         if let Some(name) = &self.name
             && let Some(other) = self.invocation.volumes().await?.named(name).0.pop()
         {
             bail!("volume {other} already exists");
         }
-        let nodes = choose_nodes(config).await?;
+        let nodes = choose_restore_nodes(config).await?;
         let token = match &self.flags.new_token {
             Some(path) => {
                 let token = TokenFile::new(std::path::absolute(path)?);
@@ -230,6 +250,7 @@ impl Restoring<'_> {
             token: token.map(|token| token.path().to_owned()),
             nodes,
             fetched: None,
+            drill: self.drill.clone().map(|note| (note, plan)),
         })
     }
 
@@ -242,42 +263,10 @@ impl Restoring<'_> {
         if existing.0.iter().any(|listed| listed.volume == volume) {
             bail!("volume {volume} already exists: --new-token must be for a new volume");
         }
-        if !self.is_drill && self.archive.shares_store_with(volume).await? {
+        if self.drill.is_none() && self.archive.shares_store_with(volume).await? {
             bail!("volume {volume} is already in the archive: --new-token must be for a new volume");
         }
         Ok(())
-    }
-
-    fn prepare(
-        &self,
-        config: &ClientConfig,
-        choices: &Choices,
-        plan: &RestorePlan,
-    ) -> (Restore, Option<IssuedToken>) {
-        let (original, token) = (self.archive.identity.volume, config.transport.token.as_ref());
-        // If none can be issued, the nodes say what is wrong with the user's token.
-        let issued = token
-            .filter(|token| token.volume().is_ok_and(|volume| volume != original))
-            .and_then(|token| volume_tokens::issue_for_restore(token, original, choices.volume).ok());
-        let restore = Restore {
-            transport: Transport {
-                token: choices.token.clone().map(TokenFile::new),
-                ..config.transport.clone()
-            },
-            original_token: issued.as_ref().or(token).cloned(),
-            request: RestoreRequest {
-                volume: choices.volume,
-                name: self.name.clone(),
-                system_identifier: choices.system_identifier,
-                url: self.archive.url().to_owned(),
-                original,
-                snapshot: plan.snapshot.to_string(),
-                end: plan.end,
-                is_drill: self.is_drill,
-                step: RestoreStep::Fetch,
-            },
-        };
-        (restore, issued.map(IssuedToken))
     }
 
     /// Leaves nothing behind if the nodes refuse.
@@ -297,12 +286,7 @@ impl Restoring<'_> {
             .await
         {
             Ok(membership) => Ok(membership),
-            Err(failure) if failure.error.refused().is_none() => {
-                bail!(
-                    "{failure}\nRepeat the command to continue. To begin again, remove {}",
-                    journal.path.display()
-                )
-            }
+            Err(failure) if failure.error.refused().is_none() => Err(failure.into()),
             Err(failure) => {
                 restore.discard(&choices.nodes).await;
                 self.flags.remove_issued(choices.token.as_ref());
@@ -311,4 +295,37 @@ impl Restoring<'_> {
             }
         }
     }
+}
+
+/// Returns the restore without its name and URL, which discarding it does not need. `config` is that of the original.
+pub fn prepare(
+    config: &ClientConfig,
+    original: VolumeId,
+    choices: &Choices,
+    plan: &RestorePlan,
+) -> (Restore, Option<IssuedToken>) {
+    let token = config.transport.token.as_ref();
+    // If none can be issued, the nodes say what is wrong with the user's token.
+    let issued = token
+        .filter(|token| token.volume().is_ok_and(|volume| volume != original))
+        .and_then(|token| volume_tokens::issue_for_restore(token, original, choices.volume).ok());
+    let restore = Restore {
+        transport: Transport {
+            token: choices.token.clone().map(TokenFile::new),
+            ..config.transport.clone()
+        },
+        original_token: issued.as_ref().or(token).cloned(),
+        request: RestoreRequest {
+            volume: choices.volume,
+            name: None,
+            system_identifier: choices.system_identifier,
+            url: String::new(),
+            original,
+            snapshot: plan.snapshot.to_string(),
+            end: plan.end,
+            is_drill: choices.drill.is_some(),
+            step: RestoreStep::Fetch,
+        },
+    };
+    (restore, issued.map(IssuedToken))
 }
