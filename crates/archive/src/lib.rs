@@ -8,14 +8,17 @@
 //!         /snapshots/<applied>.<log_from>.<uuid>.open   the manifest, written before the files
 //!         /snapshots/<applied>.<log_from>.<uuid>.json   the same, written after them
 //!         /verified.<uuid>                              left by a verification that found nothing wrong
+//!         /expired.<lsn>.<segment>                      a former member's vote to delete all of this
 //! <volume>.init                                         permits the nodes to begin again here
 //! ```
 //! Invariant: no object is changed, and what a complete snapshot names exists as long as the snapshot does. Any number of
 //! processes may upload and delete at the same time. There is no lease and no catalog. The crate knows nothing of nodes.
 
+mod delete;
 mod envelope;
 mod error;
 mod inventory;
+mod listing;
 mod location;
 mod manifest;
 mod objects;
@@ -30,9 +33,11 @@ mod upload_wal;
 mod verify;
 mod volume;
 
+pub use delete::DeletedMember;
 pub use envelope::ArchiveKey;
 pub use error::{ArchiveError, Result};
 pub use inventory::Inventory;
+pub use listing::ListedArchive;
 pub use location::Location;
 pub use manifest::{ArchivedFile, Manifest, SnapshotName};
 pub use objects::{Object, Objects};

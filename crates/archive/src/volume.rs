@@ -56,10 +56,10 @@ impl Identity {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Claim {
     format: u32,
-    identity: Identity,
-    key_fingerprint: Option<String>,
+    pub identity: Identity,
+    pub key_fingerprint: Option<String>,
     #[serde(default)]
-    archive_id: Uuid,
+    pub archive_id: Uuid,
 }
 
 impl Claim {
@@ -86,7 +86,7 @@ pub struct VolumeArchive {
     pub(crate) id: Option<Uuid>,
 }
 
-fn claim_name(volume: VolumeId) -> String {
+pub(crate) fn claim_name(volume: VolumeId) -> String {
     format!("{volume}/volume.json")
 }
 
@@ -265,6 +265,16 @@ impl Archive {
         self.claimed(identity).await?.ok_or(ArchiveError::Missing(name))
     }
 
+    pub(crate) async fn list_of(&self, identity: &Identity, folder: &str) -> Result<Inventory> {
+        let (mut inventory, prefix) = (Inventory::new(identity.facts), format!("{}/", identity.volume));
+        for (name, object) in self.request().list(&format!("{prefix}{folder}")).await? {
+            if let Some(name) = name.strip_prefix(&prefix) {
+                inventory.insert(name.to_owned(), object);
+            }
+        }
+        Ok(inventory)
+    }
+
     pub(crate) async fn read_claim(&self, volume: VolumeId) -> Result<Claim> {
         let name = claim_name(volume);
         let json = envelope::open(None, &name, self.request().get(&name).await?)?;
@@ -325,13 +335,7 @@ impl VolumeArchive {
     }
 
     pub(crate) async fn list(&self, folder: &str) -> Result<Inventory> {
-        let (mut inventory, prefix) = (Inventory::new(self.identity.facts), self.full_name(""));
-        for (name, object) in self.archive.request().list(&self.full_name(folder)).await? {
-            if let Some(name) = name.strip_prefix(&prefix) {
-                inventory.insert(name.to_owned(), object);
-            }
-        }
-        Ok(inventory)
+        self.archive.list_of(&self.identity, folder).await
     }
 
     pub(crate) fn full_name(&self, name: &str) -> String {

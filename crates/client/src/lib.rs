@@ -51,7 +51,9 @@ pub use appender::{
     WalSource, WalSourceError,
 };
 pub use archive_watch::ArchiveWatch;
-pub use clone::{CloneError, Cloned, NewClone, clone_volume, new_system_identifier};
+pub use clone::{
+    CloneError, Cloned, NewClone, clone_volume, clone_volume_without_archive, new_system_identifier,
+};
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use create::{CreateError, choose_nodes, create_drill_volume, create_volume};
 pub use delete::{DeleteError, Deleted, delete_volume, running_writer};

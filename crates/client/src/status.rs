@@ -80,6 +80,8 @@ pub struct SegmentStatus {
     pub scrubbed_at: u64,
     /// `None` if the segment is closed, or is not archived.
     pub archive: Option<ArchiveReport>,
+    /// Whether the volume is not archived on purpose.
+    pub is_archive_exempt: bool,
     pub counters: SegmentCounters,
 }
 
@@ -167,6 +169,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             scrubbed_at: wire.scrubbed_at,
             left_behind: wire.left_behind.into_iter().map(NodeName).collect(),
             archive: wire.archive.map(Into::into),
+            is_archive_exempt: wire.is_archive_exempt,
             counters: SegmentCounters {
                 log_bytes: wire.log_bytes,
                 page_store_bytes: wire.page_store_bytes,

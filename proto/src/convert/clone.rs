@@ -16,6 +16,7 @@ pub struct CloneRequest {
     pub name: Option<VolumeName>,
     pub system_identifier: u64,
     pub until: Option<Lsn>,
+    pub is_archive_exempt: bool,
 }
 
 impl TryFrom<clone_step::Begin> for CloneRequest {
@@ -31,6 +32,7 @@ impl TryFrom<clone_step::Begin> for CloneRequest {
             name: wire.name.map(VolumeName::try_from).transpose()?,
             system_identifier: wire.system_identifier,
             until: wire.until_lsn.map(Lsn),
+            is_archive_exempt: wire.is_archive_exempt,
         })
     }
 }
@@ -44,6 +46,7 @@ impl From<CloneRequest> for clone_step::Begin {
             system_identifier: request.system_identifier,
             until_lsn: request.until.map(|lsn| lsn.0),
             clone_token: None,
+            is_archive_exempt: request.is_archive_exempt,
         }
     }
 }

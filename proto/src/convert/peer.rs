@@ -159,6 +159,7 @@ impl From<PeerAnswer> for v1::PeerState {
             vdl: answer.vdl.0,
             refused: None,
             archive: None,
+            is_archive_exempt: false,
             log_begin: answer.log_begin.0,
             membership: answer.membership.map(Into::into),
             heard_epoch: answer.heard.epoch.is_some().then(|| answer.heard.epoch.into()),

@@ -40,6 +40,8 @@ pub struct NodeConfig {
     pub backtrack: Duration,
     /// `None` if volumes are not archived.
     pub archive: Option<ArchiveSettings>,
+    /// How long to keep the archive of a deleted volume. `None` keeps it for ever.
+    pub keep_deleted_archives: Option<Duration>,
     /// Further archives from which volumes may be restored.
     pub restore_from: Vec<Archive>,
     pub idle: IdleSettings,
@@ -70,6 +72,7 @@ impl NodeConfig {
             keep_retired: Duration::from_hours(24),
             backtrack: Duration::ZERO,
             archive: None,
+            keep_deleted_archives: None,
             restore_from: Vec::new(),
             idle: IdleSettings::default(),
             log: LogSettings::default(),

@@ -7,6 +7,7 @@
 //! segments/<uuid>.tmp/          being filled or removed; never a segment, and removed at the start
 //! retired/<uuid>/               a former member, until it is freed
 //! restoring/<volume>/           a segment that is being restored; it outlasts a restart
+//! deleted/<volume>              a deleted volume whose archive is to expire
 //! ```
 //! A segment appears and disappears by one rename.
 

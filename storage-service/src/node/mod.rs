@@ -133,7 +133,13 @@ impl Node {
         access: Arc<Access>,
         lock: DataDirLock,
     ) -> Node {
-        let sweeper = tokio::spawn(Arc::clone(&segments).sweep());
+        let sweeps = (
+            Arc::clone(&segments).sweep(),
+            Arc::clone(&segments).expire_archives(),
+        );
+        let sweeper = tokio::spawn(async {
+            tokio::join!(sweeps.0, sweeps.1);
+        });
         let observed = ObservedNode {
             segments,
             refused_page_requests: Arc::default(),

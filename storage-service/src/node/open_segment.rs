@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use types::{Lsn, VolumeName};
 
-use super::archiver::{Archiver, Member, durable_end};
+use super::archiver::{Archiver, DRILL_FILE, Member, durable_end};
 use super::backtrack::Backtrack;
 use super::{NodeConfig, copy_slots, copy_store, mend, scrub};
 use crate::clock::Clock;
@@ -110,6 +110,9 @@ impl OpenSegment {
             config.backtrack,
             Arc::clone(segment.log()),
         );
+        if dir.join(DRILL_FILE).exists() {
+            segment.archive.exempt();
+        }
         let archiver = Archiver::load(config, dir, name).map(Arc::new);
         if let Some(archiver) = archiver.clone() {
             // The report keeps the log from being trimmed.

@@ -11,6 +11,7 @@
 
 mod add;
 mod clone;
+mod expire_archives;
 mod idle;
 mod remove;
 mod restore;

@@ -1,6 +1,7 @@
 //! The members' reports on the archive, which travel with the gossip.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -14,6 +15,7 @@ pub const REPORT_LIFE: Duration = Duration::from_secs(3);
 /// This segment's report, and the recent ones of its peers.
 #[derive(Default)]
 pub struct ArchiveReports {
+    is_exempt: AtomicBool,
     own: Mutex<Option<ArchiveReport>>,
     peers: Mutex<BTreeMap<SegmentId, (Instant, ArchiveReport)>>,
 }
@@ -21,7 +23,16 @@ pub struct ArchiveReports {
 impl ArchiveReports {
     /// Returns `None` if the segment is not archived.
     pub fn own(&self) -> Option<ArchiveReport> {
-        self.own.lock().clone()
+        self.own.lock().clone().filter(|_| !self.is_exempt())
+    }
+
+    /// Whether the volume was created to have no archive. A new member learns that from its peers.
+    pub fn is_exempt(&self) -> bool {
+        self.is_exempt.load(Ordering::Relaxed)
+    }
+
+    pub fn exempt(&self) {
+        self.is_exempt.store(true, Ordering::Relaxed);
     }
 
     pub fn publish(&self, report: ArchiveReport) {

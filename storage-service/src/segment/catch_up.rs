@@ -357,7 +357,7 @@ impl Segment {
         request.set_timeout(GOSSIP_TIMEOUT);
         let answered = tokio::time::timeout(GOSSIP_TIMEOUT, peer.gossip(request)).await;
         let mut reply = answered.ok()?.ok()?.into_inner();
-        let archive = reply.archive.take();
+        let (archive, is_exempt) = (reply.archive.take(), reply.is_archive_exempt);
         if let Some(refused) = reply.refused {
             tracing::debug!(%node, peer = %member.node, "gossip refused: {}", refused.message);
             return None;
@@ -372,6 +372,9 @@ impl Segment {
         if answer.sender != member.segment {
             tracing::warn!(%node, peer = %member.node, "segment {} answers in its place", answer.sender);
             return None;
+        }
+        if is_exempt {
+            self.archive.exempt();
         }
         if let Some(report) = archive {
             self.archive.receive(answer.sender, report.into());

@@ -51,6 +51,7 @@ impl Peer for PeerService {
         let state = found.and_then(|open| {
             Ok(v1::PeerState {
                 archive: open.segment.archive.own().map(Into::into),
+                is_archive_exempt: open.segment.archive.is_exempt(),
                 ..open.segment.answer_peer(&question)?.into()
             })
         });

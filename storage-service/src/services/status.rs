@@ -82,6 +82,7 @@ fn open_status(OpenSegment { segment, derived, .. }: &OpenSegment) -> v1::Segmen
     });
     v1::SegmentStatus {
         archive: segment.archive.own().map(Into::into),
+        is_archive_exempt: segment.archive.is_exempt(),
         warnings: segment
             .outlook()
             .servers

@@ -30,6 +30,7 @@ fn nodes_begin_no_second_archive_without_an_order() {
     let archived = start("archive-mount", root.path());
     let server = &archived.cluster.server;
     archived.wait_until_archived();
+    archived.assert_refused("archive init", "nothing needs to be begun");
     mount(root.path(), "empty");
     execute(server, "CREATE TABLE t AS SELECT 1 a");
     wait_for("the problem", PATIENCE, || {

@@ -2,6 +2,7 @@
 //! `crates/archive/tests`.
 
 mod archived;
+mod clones;
 mod drills;
 mod faults;
 mod identity;

@@ -2,6 +2,7 @@
 //! and objects are lost or rot. `--nocapture` shows the table of failed requests.
 
 mod claims;
+mod deletion;
 mod failures;
 mod identity;
 mod interleavings;

@@ -77,6 +77,21 @@ fn lines(problems: &[String]) -> String {
 /// # Errors
 /// See [`CloneError`]. Nothing of the clone remains on the nodes that answer.
 pub async fn clone_volume(config: &ClientConfig, new: &NewClone) -> Result<Cloned, CloneError> {
+    clone(config, new, false).await
+}
+
+/// Like [`clone_volume`], for a clone that the nodes never archive. Nodes of release 0.1.0 ignore that.
+///
+/// # Errors
+/// See [`CloneError`].
+pub async fn clone_volume_without_archive(
+    config: &ClientConfig,
+    new: &NewClone,
+) -> Result<Cloned, CloneError> {
+    clone(config, new, true).await
+}
+
+async fn clone(config: &ClientConfig, new: &NewClone, is_archive_exempt: bool) -> Result<Cloned, CloneError> {
     let located = locate(config, None, None, WaitFor::Most).await?;
     let mut membership = located.membership.clone();
     for (address, status) in located.members() {
@@ -92,6 +107,7 @@ pub async fn clone_volume(config: &ClientConfig, new: &NewClone) -> Result<Clone
             .until
             .map(|until| facts.map_or(until, |facts| WalLayout::new(&facts).end_of_records_below(until))),
         system_identifier: new_system_identifier(),
+        is_archive_exempt,
         offers: Vec::new(),
         calls: Vec::new(),
         problems: Vec::new(),
@@ -116,6 +132,7 @@ struct Cloning<'a> {
     original: VolumeId,
     until: Option<Lsn>,
     system_identifier: u64,
+    is_archive_exempt: bool,
     offers: Vec<Offer>,
     /// In the order of `offers`. Dropping a call declines its offer.
     calls: Vec<CloneCall>,
@@ -181,6 +198,7 @@ impl Cloning<'_> {
             name: self.new.name.clone(),
             system_identifier: self.system_identifier,
             until: self.until,
+            is_archive_exempt: self.is_archive_exempt,
         }
     }
 

@@ -1,10 +1,15 @@
 //! `quorumctl volume clone`.
 
+mod moment;
+
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
+use archive::Timestamp;
 use clap::Args;
-use client::{ClientConfig, CloneError, Cloned, NewClone, VolumeList, clone_volume};
+use client::{
+    ClientConfig, CloneError, Cloned, NewClone, VolumeList, clone_volume, clone_volume_without_archive,
+};
 use quorum::fork::ForkError;
 use serde_json::json;
 use token::TokenFile;
@@ -22,6 +27,12 @@ pub struct CloneFlags {
     /// Leave out the WAL records that end after this position, such as 0/16B3748 [default: the end of the volume]
     #[arg(long, value_name = "LSN")]
     until: Option<Lsn>,
+    /// Stop before the first transaction that ended after this time, such as '2026-03-01 14:30:00+01'
+    #[arg(long, conflicts_with = "until")]
+    time: Option<Timestamp>,
+    /// Never archive the clone, so that it takes no space there and cannot be restored
+    #[arg(long)]
+    no_archive: bool,
     /// A token for a new volume, which becomes the clone [default: issue one, if the authority's token.key is beside the
     /// file of --token]
     #[arg(long, value_name = "FILE")]
@@ -35,6 +46,12 @@ pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool
     {
         bail!("volume {other} already exists");
     }
+    let (mut until, mut latest) = (flags.until, None);
+    if let Some(time) = flags.time {
+        eprintln!("the target is {time}");
+        let positions = moment::find(&config, time).await?;
+        (until, latest) = (Some(*positions.start()), Some(*positions.end()));
+    }
     let token = clone_token(&config, flags).await?;
     let new = NewClone {
         volume: token
@@ -43,10 +60,10 @@ pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool
             .transpose()?
             .unwrap_or_else(VolumeId::random),
         name: flags.name.clone(),
-        until: flags.until,
+        until,
         token,
     };
-    let error = match clone_volume(&config, &new).await {
+    let error = match create(&config, flags, &new, latest).await {
         Ok(cloned) => return print(invocation, &new, &cloned).map(|()| true),
         Err(error) => error,
     };
@@ -61,9 +78,37 @@ pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool
         ..
     } = error
     {
-        bail!("{error}\nTo keep more from now on, start the nodes with a higher --backtrack-seconds");
+        bail!(
+            "{error}\nTo keep more from now on, start the nodes with a higher --backtrack-seconds. With an archive, `quorumctl volume restore` reaches further"
+        );
     }
     Err(error.into())
+}
+
+/// Falls back to `latest` if the nodes no longer keep the requested position.
+async fn create(
+    config: &ClientConfig,
+    flags: &CloneFlags,
+    new: &NewClone,
+    latest: Option<Lsn>,
+) -> Result<Cloned, CloneError> {
+    let attempt = async |new: &NewClone| match flags.no_archive {
+        true => clone_volume_without_archive(config, new).await,
+        false => clone_volume(config, new).await,
+    };
+    match attempt(new).await {
+        Err(CloneError::NoFork {
+            reason: ForkError::TooOld { oldest, .. },
+            ..
+        }) if Some(oldest) <= latest => {
+            attempt(&NewClone {
+                until: latest,
+                ..new.clone()
+            })
+            .await
+        }
+        outcome => outcome,
+    }
 }
 
 async fn clone_token(config: &ClientConfig, flags: &CloneFlags) -> Result<Option<TokenFile>> {

@@ -38,7 +38,7 @@ use crate::segment::Segment;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The file in a segment's directory with its last report.
 const REPORT_FILE: &str = "archive.json";
-/// The file that marks the segment of a drill or of an upgrade's rehearsal, which is not archived.
+/// The file that marks a segment that is not archived: of a drill, of an upgrade's rehearsal, or of a clone without an archive.
 pub(super) const DRILL_FILE: &str = "drill";
 
 /// The settings of a node's archive.
@@ -71,6 +71,8 @@ struct State {
     /// Set while the WAL is being worked on.
     busy_since: Option<Instant>,
     is_uploading_snapshot: bool,
+    /// Set when the peers have reported that the volume has no archive, and that is saved.
+    is_exempt: bool,
     wal_failure: Option<String>,
     snapshot_failure: Option<String>,
     wrong_clock: Option<String>,
@@ -137,6 +139,7 @@ impl Archiver {
     pub(super) fn has_work(&self, durable: Lsn) -> bool {
         let state = self.state.lock();
         durable.is_valid()
+            && !state.is_exempt
             && (state.summary.archived_lsn < durable
                 || state.summary.snapshot_lsn.is_none()
                 || state.is_uploading_snapshot

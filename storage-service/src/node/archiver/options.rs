@@ -36,6 +36,9 @@ pub struct ArchiveOptions {
     /// Archive a snapshot of a volume that changes at least this often (default: 1d).
     #[arg(long, value_name = "SECONDS")]
     archive_snapshot_seconds: Option<Seconds>,
+    /// Delete the archive of a volume this long after the volume was deleted, such as 7d (default: never).
+    #[arg(long, value_name = "DAYS")]
+    archive_keep_deleted: Option<Days>,
     /// Also permit restores from this archive, with the same credentials. May be given several times.
     #[arg(long, value_name = "URL")]
     #[serde(default)]
@@ -119,7 +122,16 @@ impl ArchiveOptions {
             .chain(&file.restore_from)
             .flat_map(|url| keys.iter().map(move |key| open(url, *key)))
             .collect::<Result<Vec<_>>>()?;
+        let keep_deleted = self
+            .archive_keep_deleted
+            .or(file.archive_keep_deleted)
+            .map(|keep| keep.0);
+        ensure!(
+            keep_deleted.is_none_or(|keep| keep >= SECOND),
+            "invalid --archive-keep-deleted: expected at least 1s; leave it out to keep archives for ever"
+        );
         for node in nodes {
+            node.keep_deleted_archives = keep_deleted;
             node.archive.clone_from(&settings);
             node.restore_from.clone_from(&restore_from);
         }

@@ -6,7 +6,7 @@ use quorum::segment::SegmentState;
 use tokio::task::block_in_place;
 use types::ArchiveReport;
 
-use super::{INTERVAL, Member, REPORT_FILE, State, durable_end, turn};
+use super::{DRILL_FILE, INTERVAL, Member, REPORT_FILE, State, durable_end, turn};
 use crate::disk::{Disk, RealDisk};
 use crate::segment::REPORT_LIFE;
 
@@ -27,12 +27,13 @@ const MAX_WAITING: usize = 4096;
 const MAX_PROBLEM_BYTES: usize = 500;
 
 impl Member {
-    /// Runs until the task is aborted.
+    /// Runs until the task is aborted, or the volume turns out to have no archive.
     pub(in crate::node) async fn watch(self) {
         let (mut fit_since, mut saved_at) = (None, Instant::now());
+        let mut saved_id = self.summary().archive_id;
         let view = self.segment.subscribe();
         let mut to_reach = (view.borrow().vdl, Instant::now());
-        loop {
+        while !self.segment.archive.is_exempt() {
             let now = *view.borrow();
             if now.scl >= to_reach.0 {
                 to_reach = (now.vdl, Instant::now());
@@ -40,10 +41,11 @@ impl Member {
             let is_fit = to_reach.1.elapsed() < CATCH_UP_PATIENCE && self.has_log_and_pages();
             fit_since = is_fit.then(|| fit_since.unwrap_or_else(Instant::now));
             let report = self.update_report(fit_since);
-            if saved_at.elapsed() >= SAVE_INTERVAL
+            // A new archive must be known after a restart without its mount.
+            if (saved_at.elapsed() >= SAVE_INTERVAL || saved_id != report.summary.archive_id)
                 && self.archiver.state.lock().saved_revision != report.revision
             {
-                saved_at = Instant::now();
+                (saved_at, saved_id) = (Instant::now(), report.summary.archive_id);
                 match block_in_place(|| {
                     RealDisk.replace(
                         &self.archiver.dir.join(REPORT_FILE),
@@ -56,6 +58,11 @@ impl Member {
             }
             tokio::time::sleep(INTERVAL).await;
         }
+        *self.archiver.state.lock() = State::default();
+        while block_in_place(|| RealDisk.replace(&self.archiver.dir.join(DRILL_FILE), &[])).is_err() {
+            tokio::time::sleep(SAVE_INTERVAL).await;
+        }
+        self.archiver.state.lock().is_exempt = true;
     }
 
     fn has_log_and_pages(&self) -> bool {

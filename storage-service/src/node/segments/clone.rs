@@ -15,6 +15,7 @@ use types::{Lsn, SegmentId};
 use super::Segments;
 use crate::derived::{DerivedError, OpenSnapshot, Snapshot, remove_directory};
 use crate::log::DiskPressure;
+use crate::node::archiver::DRILL_FILE;
 use crate::node::{NoAnswer, OpenSegment, VolumeLabel};
 use crate::segment::Segment;
 
@@ -68,6 +69,9 @@ impl Segments {
                 log_from.min(fork.shortest_log)..fork.lsn(),
                 meta.scl,
             )?;
+            if request.is_archive_exempt {
+                self.disk().replace(&dir.join(DRILL_FILE), &[])?;
+            }
             Segment::format(&**self.disk(), dir, &meta)?;
             // Two clients that create the same volume must not both succeed.
             administration = Some(self.administration.lock());

@@ -96,6 +96,9 @@ impl Segments {
                 };
                 spawn_blocking(resign).await??;
                 open.end_tasks().await;
+                if removal == Removal::Deleted {
+                    self.note_deletion(&open.segment);
+                }
                 // Work that takes longer fails when the directory is gone.
                 open.settle().await;
                 spawn_blocking(move || open.stop()).await?;

@@ -9,6 +9,8 @@ use types::{ArchiveReport, Lsn};
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ArchiveHealth {
     pub is_configured: Option<bool>,
+    /// Whether the volume was created to have no archive, which is then not a problem.
+    pub is_exempt: bool,
     /// Whether no commit waits for the archive longer than it should.
     pub is_current: Option<bool>,
     /// Whether a whole snapshot and unbroken WAL lead to its end. Only a verification reads the objects.
@@ -64,14 +66,19 @@ pub fn archive_health(located: &LocatedVolume) -> ArchiveHealth {
     let report = report(located);
     let has_tail = usable_members(located).all(|status| status.lease_remaining.is_zero() && status.vdl < end);
     let holds = |claim: &dyn Fn(&ArchiveReport) -> bool| Some(report.as_ref().is_some_and(claim));
+    let is_exempt = usable_members(located).any(|status| status.is_archive_exempt);
     let health = ArchiveHealth {
+        is_exempt,
         is_configured: Some(report.is_some()),
         is_current: holds(&|report| !report.is_overdue && !has_tail),
         is_restorable: holds(&|report| report.summary.snapshot_lsn.is_some()),
         ..ArchiveHealth::default()
     };
     health.with(match &report {
+        // The volume has no content yet.
+        Some(_) if !end.is_valid() => None,
         Some(report) => finding(located, report, has_tail),
+        None if is_exempt => None,
         None => Some((
             "the volume is not archived".to_owned(),
             "start its nodes with --archive",

@@ -1,6 +1,7 @@
 //! `quorumctl archive init`: the order to begin again after an archive was lost.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use archive::ArchiveError;
 use serde_json::json;
 
 use super::source::{Source, ask_nodes};
@@ -10,14 +11,17 @@ use crate::output::{print_json, print_text};
 pub async fn run(invocation: &Invocation<'_>, source: &Source) -> Result<bool> {
     let (located, report) = ask_nodes(invocation).await?;
     let ((archive, _), volume) = (source.store(invocation).await?, located.volume);
-    ensure!(
-        !archive
-            .open(volume)
-            .await
-            .is_ok_and(|found| found.may_be(&report.summary)),
-        "{} has the volume's archive: nothing needs to be begun",
-        archive.url
-    );
+    match archive.open(volume).await {
+        Err(ArchiveError::NoVolume(_)) => {}
+        Err(error @ (ArchiveError::Missing(_) | ArchiveError::Damaged { .. })) => {
+            bail!("{error}: move the folder {volume} away first")
+        }
+        found => ensure!(
+            !found?.may_be(&report.summary),
+            "{} has the volume's archive: nothing needs to be begun",
+            archive.url
+        ),
+    }
     archive.order_init(volume).await?;
     if invocation.json {
         print_json(&json!({ "volume": volume, "url": archive.url }))?;

@@ -1,6 +1,7 @@
 //! `quorumctl archive`, and `quorumctl volume restore`.
 
 mod compare;
+mod delete;
 mod drill;
 mod drill_cleanup;
 mod drill_server;
@@ -8,6 +9,7 @@ pub mod health;
 mod init;
 mod interrupt;
 mod journal;
+mod list;
 mod plan;
 mod progress;
 pub mod restore;
@@ -43,13 +45,24 @@ pub enum ArchiveCommand {
         after_help = "Example:\n  quorumctl --nodes NODES --volume shop archive init\n\nA volume's first archive needs no such command."
     )]
     Init(Source),
+    /// List the volumes in an archive, including deleted ones, with names, dates and sizes
+    #[command(after_help = "Example:\n  quorumctl archive list --from s3://backups/pg")]
+    List(Source),
+    /// Delete the archive of a deleted volume
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES archive delete --from s3://backups/pg --volume staging"
+    )]
+    Delete(delete::DeleteFlags),
 }
 
 impl ArchiveCommand {
     pub fn source(&self) -> &Source {
         match self {
             ArchiveCommand::Status(flags) => &flags.source,
-            ArchiveCommand::Verify(source) | ArchiveCommand::Init(source) => source,
+            ArchiveCommand::Verify(source) | ArchiveCommand::Init(source) | ArchiveCommand::List(source) => {
+                source
+            }
+            ArchiveCommand::Delete(flags) => &flags.source,
             ArchiveCommand::Drill(drill) => &drill.flags.source,
         }
     }
@@ -59,6 +72,8 @@ pub async fn run(invocation: &Invocation<'_>, command: &ArchiveCommand) -> Resul
     match command {
         ArchiveCommand::Status(flags) => status::status(invocation, flags).await,
         ArchiveCommand::Verify(source) => status::verify(invocation, source).await,
+        ArchiveCommand::List(source) => list::run(invocation, source).await,
+        ArchiveCommand::Delete(flags) => delete::run(invocation, flags).await,
         ArchiveCommand::Init(source) => init::run(invocation, source).await,
         ArchiveCommand::Drill(drill) => drill::run(invocation, drill).await,
     }

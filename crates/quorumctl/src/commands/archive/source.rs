@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use archive::{Archive, Location, VolumeArchive};
 use clap::Args;
 use client::{ListedVolume, LocatedVolume, VolumeList, locate_volume};
@@ -90,6 +90,10 @@ pub async fn ask_nodes(invocation: &Invocation<'_>) -> Result<(LocatedVolume, Ar
     let located = locate_volume(&invocation.config()?)
         .await
         .context("without --from, the volume's nodes must answer")?;
+    ensure!(
+        !health::archive_health(&located).is_exempt,
+        "the volume was created without an archive"
+    );
     let report =
         health::report(&located).context("the volume is not archived: start its nodes with --archive")?;
     Ok((located, report))
@@ -107,6 +111,8 @@ async fn only_volume(archive: &Archive, name: Option<&VolumeName>) -> Result<Vol
         [only] => Ok(only.volume),
         [] if all.0.is_empty() => bail!("the archive {} has no volume", archive.url),
         [] => bail!("no volume has this name; the archive has {all}"),
-        _ => bail!("choose a UUID for --volume; the archive has {meant}"),
+        _ => bail!(
+            "choose a UUID for --volume; the archive has {meant}. `quorumctl archive list` shows their dates"
+        ),
     }
 }

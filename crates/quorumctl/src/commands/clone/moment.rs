@@ -1,0 +1,119 @@
+//! Finds a time in a volume's log. The log is read from its end backward, so the cost grows with the distance.
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use archive::Timestamp;
+use client::{Attachment, ClientConfig, locate_volume, observe_volume, read_wal};
+use types::Lsn;
+use wal::{Record, Rmgr, WalSplitter, first_record_boundary, transaction_time};
+
+use crate::commands::archive::health::volume_end;
+
+/// The most WAL to go back at a time.
+const STEP_BYTES: u64 = 16 << 20;
+/// How long to wait for the nodes to learn that the last commit is durable, and how often to ask.
+const VDL_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(100);
+
+/// The part of the log that has been searched.
+struct Search {
+    time: Timestamp,
+    /// The end of the record before the earliest transaction that ended after the time.
+    before_later: Option<Lsn>,
+    /// The end of the last transaction before that one.
+    last_end: Option<Lsn>,
+    /// Whether a database is created or dropped between the two, which takes effect before the commit.
+    changes_database: bool,
+}
+
+/// Returns the positions at which the volume has exactly the transactions before the first one that ended after `time`.
+pub async fn find(config: &ClientConfig, time: Timestamp) -> Result<RangeInclusive<Lsn>> {
+    let (volume, is_complete) = observe_all_commits(config).await?;
+    let mut transport = config.transport.clone();
+    // Log that is no longer kept does not come back.
+    transport.timeouts.quorum = Duration::ZERO;
+    let mut search = Search {
+        time,
+        before_later: None,
+        last_end: None,
+        changes_database: false,
+    };
+    let step = STEP_BYTES.min(volume.facts.wal_segment_bytes.into());
+    let (mut start, mut unsearched) = (volume.vdl, Vec::new());
+    let last_end = loop {
+        let gone = || {
+            format!(
+                "could not read the log back to the last transaction before {time}; `quorumctl volume restore` reaches further"
+            )
+        };
+        let end = start;
+        start = Lsn(end.0.checked_sub(1).with_context(gone)? / step * step);
+        let (mut reader, mut wal) = (read_wal(&volume, start, end, &transport)?, Vec::new());
+        while let Some(chunk) = reader.next().await.with_context(gone)? {
+            wal.extend_from_slice(&chunk.wal);
+        }
+        wal.append(&mut unsearched);
+        if let Some(boundary) = first_record_boundary(&volume.facts, start, &wal) {
+            search.prepend(
+                &volume,
+                boundary,
+                wal.split_off(boundary.bytes_since(start) as usize),
+            )?;
+        }
+        unsearched = wal;
+        if let Some(last_end) = search.last_end {
+            break last_end;
+        }
+    };
+    if search.before_later.is_none() {
+        ensure!(time <= Timestamp::now(), "{time} has not been reached");
+        ensure!(
+            is_complete,
+            "the end of the log is not known to be durable: start the volume's writer, or leave out --time"
+        );
+    }
+    let limit = search.before_later.unwrap_or(volume.vdl);
+    Ok(last_end..=if search.changes_database { last_end } else { limit })
+}
+
+/// Also returns whether the VDL covers everything that was acknowledged before the call.
+async fn observe_all_commits(config: &ClientConfig) -> Result<(Attachment, bool)> {
+    let (end, began) = (volume_end(&locate_volume(config).await?), Instant::now());
+    loop {
+        let volume = observe_volume(config).await?;
+        let is_complete = end.is_some_and(|end| volume.vdl >= end);
+        if is_complete || began.elapsed() >= VDL_TIMEOUT {
+            return Ok((volume, is_complete));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+impl Search {
+    /// Takes in the WAL that comes before all that has been searched.
+    fn prepend(&mut self, volume: &Attachment, mut at: Lsn, wal: Vec<u8>) -> Result<()> {
+        let (major, mut records) = (volume.facts.pg_major, WalSplitter::new(volume.facts, at));
+        records.feed(wal.into());
+        let mut changes_database = false;
+        while let Some(record) = records.next_record()? {
+            match transaction_time(record.start, record.end, &record.bytes, major)
+                .map(Timestamp::from_postgres)
+            {
+                Some(time) if time > self.time => {
+                    (self.before_later, self.changes_database) = (Some(at), false);
+                    break;
+                }
+                Some(_) => (self.last_end, changes_database) = (Some(record.end), false),
+                None => {
+                    changes_database |=
+                        Record::decode(&record, major).is_ok_and(|record| record.rmgr == Rmgr::Database)
+                }
+            }
+            at = record.end;
+        }
+        self.changes_database |= changes_database;
+        Ok(())
+    }
+}
