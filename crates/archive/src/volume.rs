@@ -6,22 +6,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use types::{Base, ClusterFacts, PgMajor, VolumeId, VolumeName, is_wal_segment_size};
+use uuid::Uuid;
 
 use crate::inventory::wal_name;
-use crate::location::RealStore;
 use crate::manifest::StoredManifest;
+use crate::store::{LARGE_BYTES, RealStore};
 use crate::{ArchiveError, ArchiveKey, Inventory, Location, Objects, Result, blocking, envelope};
 
 /// The version of the layout and of the envelopes.
 const FORMAT: u32 = 1;
+/// How many large objects to upload at a time, of all volumes together. Each is held in memory.
+const LARGE_UPLOADS: usize = 4;
 
 /// A store with the archives of any number of volumes.
 #[derive(Clone, Debug)]
 pub struct Archive {
     /// The location, for messages and comparisons.
     pub url: String,
-    objects: Arc<dyn Objects>,
+    pub(crate) objects: Arc<dyn Objects>,
+    large_uploads: Arc<Semaphore>,
     pub(crate) key: Option<ArchiveKey>,
     counters: Arc<Counters>,
 }
@@ -51,8 +56,10 @@ impl Identity {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Claim {
     format: u32,
-    identity: Identity,
-    key_fingerprint: Option<String>,
+    pub identity: Identity,
+    pub key_fingerprint: Option<String>,
+    #[serde(default)]
+    pub archive_id: Uuid,
 }
 
 impl Claim {
@@ -75,9 +82,11 @@ impl Claim {
 pub struct VolumeArchive {
     pub(crate) archive: Archive,
     pub identity: Identity,
+    /// `None` if `volume.json` is lost.
+    pub(crate) id: Option<Uuid>,
 }
 
-fn claim_name(volume: VolumeId) -> String {
+pub(crate) fn claim_name(volume: VolumeId) -> String {
     format!("{volume}/volume.json")
 }
 
@@ -86,6 +95,7 @@ impl Archive {
         Archive {
             url,
             objects,
+            large_uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)),
             key,
             counters: Arc::default(),
         }
@@ -121,10 +131,31 @@ impl Archive {
         self.counters.sent_bytes.load(Ordering::Relaxed)
     }
 
+    /// Whether a large object of any volume is on its way to a bucket. Unlike a write to a folder, that fails if it stalls.
+    pub fn is_sending_to_bucket(&self) -> bool {
+        self.large_uploads.available_permits() < LARGE_UPLOADS
+            && matches!(self.url.parse(), Ok(Location::Bucket(_)))
+    }
+
+    /// Waits until an object of this size may be uploaded.
+    pub(crate) async fn upload_permit(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        if bytes < LARGE_BYTES {
+            return None;
+        }
+        self.large_uploads.acquire().await.ok()
+    }
+
     /// Returns the store, for one request.
     pub(crate) fn request(&self) -> &dyn Objects {
         self.counters.requests.fetch_add(1, Ordering::Relaxed);
         &*self.objects
+    }
+
+    pub(crate) async fn has(&self, name: &str) -> Result<bool> {
+        match self.request().head(name).await {
+            Err(ArchiveError::Missing(_)) => Ok(false),
+            found => found.map(|_| true),
+        }
     }
 
     /// Lists the volumes whose description can be read.
@@ -168,6 +199,7 @@ impl Archive {
                 return Ok(VolumeArchive {
                     archive: self.clone(),
                     identity,
+                    id: None,
                 });
             }
         }
@@ -187,6 +219,7 @@ impl Archive {
         Ok(VolumeArchive {
             archive: self.clone(),
             identity: claim.identity,
+            id: Some(claim.archive_id),
         })
     }
 
@@ -206,6 +239,10 @@ impl Archive {
     /// # Errors
     /// As for [`Archive::claimed`].
     pub async fn claim(&self, identity: &Identity) -> Result<VolumeArchive> {
+        self.claim_as(identity, Uuid::new_v4()).await
+    }
+
+    pub(crate) async fn claim_as(&self, identity: &Identity, archive_id: Uuid) -> Result<VolumeArchive> {
         if let Some(claimed) = self.claimed(identity).await? {
             return Ok(claimed);
         }
@@ -218,6 +255,7 @@ impl Archive {
             format: FORMAT,
             identity: identity.clone(),
             key_fingerprint,
+            archive_id,
         };
         let name = claim_name(identity.volume);
         let json = serde_json::to_vec_pretty(&claim).map_err(std::io::Error::from)?;
@@ -225,6 +263,16 @@ impl Archive {
             .create(&name, envelope::seal(None, &name, json)?)
             .await?;
         self.claimed(identity).await?.ok_or(ArchiveError::Missing(name))
+    }
+
+    pub(crate) async fn list_of(&self, identity: &Identity, folder: &str) -> Result<Inventory> {
+        let (mut inventory, prefix) = (Inventory::new(identity.facts), format!("{}/", identity.volume));
+        for (name, object) in self.request().list(&format!("{prefix}{folder}")).await? {
+            if let Some(name) = name.strip_prefix(&prefix) {
+                inventory.insert(name.to_owned(), object);
+            }
+        }
+        Ok(inventory)
     }
 
     pub(crate) async fn read_claim(&self, volume: VolumeId) -> Result<Claim> {
@@ -244,6 +292,11 @@ impl Archive {
 impl VolumeArchive {
     pub fn url(&self) -> &str {
         &self.archive.url
+    }
+
+    /// See [`types::ArchiveSummary::archive_id`].
+    pub fn id(&self) -> Option<Uuid> {
+        self.id
     }
 
     fn owned_by(self, owner: &Identity) -> Result<VolumeArchive> {
@@ -282,13 +335,7 @@ impl VolumeArchive {
     }
 
     pub(crate) async fn list(&self, folder: &str) -> Result<Inventory> {
-        let (mut inventory, prefix) = (Inventory::new(self.identity.facts), self.full_name(""));
-        for (name, object) in self.archive.request().list(&self.full_name(folder)).await? {
-            if let Some(name) = name.strip_prefix(&prefix) {
-                inventory.insert(name.to_owned(), object);
-            }
-        }
-        Ok(inventory)
+        self.archive.list_of(&self.identity, folder).await
     }
 
     pub(crate) fn full_name(&self, name: &str) -> String {

@@ -39,6 +39,7 @@ mod pages;
 mod probe;
 mod quorum_call;
 mod restore;
+mod restore_nodes;
 mod slots;
 mod state;
 mod status;
@@ -53,7 +54,9 @@ pub use appender::{
     WalSource, WalSourceError,
 };
 pub use archive_watch::ArchiveWatch;
-pub use clone::{CloneError, Cloned, NewClone, clone_volume, new_system_identifier};
+pub use clone::{
+    CloneError, Cloned, NewClone, clone_volume, clone_volume_without_archive, new_system_identifier,
+};
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use create::{CreateError, choose_nodes, create_drill_volume, create_volume};
 pub use delete::{DeleteError, Deleted, delete_volume, running_writer};
@@ -72,6 +75,7 @@ pub use probe::{NodeReport, probe};
 pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::{Attachment, Fenced};
 pub use restore::{Restore, RestoreError};
+pub use restore_nodes::{RestoreNodesError, choose_restore_nodes};
 pub use slots::{DurableSlots, SlotsError, update_slots};
 pub use state::{
     ImageEvent, ImageReader, StateError, WalChunk, WalReader, compute_image, control_file, read_wal,

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use types::{Lsn, VolumeName};
 
-use super::archiver::{Archiver, Member, durable_end};
+use super::archiver::{Archiver, DRILL_FILE, Member, durable_end};
 use super::backtrack::Backtrack;
 use super::{NodeConfig, copy_slots, copy_store, mend, scrub};
 use crate::clock::Clock;
@@ -110,6 +110,9 @@ impl OpenSegment {
             config.backtrack,
             Arc::clone(segment.log()),
         );
+        if dir.join(DRILL_FILE).exists() {
+            segment.archive.exempt();
+        }
         let archiver = Archiver::load(config, dir, name).map(Arc::new);
         if let Some(archiver) = archiver.clone() {
             // The report keeps the log from being trimmed.
@@ -149,6 +152,7 @@ impl OpenSegment {
         self.start_archiving("watching the archive", Member::watch);
         self.start_archiving("archiving WAL", Member::upload_wal);
         self.start_archiving("archiving snapshots", Member::upload_snapshots);
+        self.start_archiving("checking the archive", Member::check_access);
     }
 
     fn start_archiving<T: Future<Output = ()> + Send + 'static>(
@@ -158,11 +162,12 @@ impl OpenSegment {
     ) {
         if let Some(archiver) = self.archiver.clone() {
             let run = move |segment, derived| {
-                task(Member {
+                Member {
                     archiver: Arc::clone(&archiver),
                     segment,
                     derived,
-                })
+                }
+                .run(name, task)
             };
             self.tasks
                 .lock()

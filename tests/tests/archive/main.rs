@@ -2,7 +2,14 @@
 //! `crates/archive/tests`.
 
 mod archived;
+mod clones;
+mod drills;
 mod faults;
+mod identity;
+mod mock_s3;
 mod moments;
+mod needed;
+mod one_member;
 mod s3;
+mod stores;
 mod way_back;

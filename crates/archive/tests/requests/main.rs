@@ -2,7 +2,9 @@
 //! and objects are lost or rot. `--nocapture` shows the table of failed requests.
 
 mod claims;
+mod deletion;
 mod failures;
+mod identity;
 mod interleavings;
 mod store;
 mod world;

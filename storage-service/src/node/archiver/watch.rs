@@ -6,16 +6,20 @@ use quorum::segment::SegmentState;
 use tokio::task::block_in_place;
 use types::ArchiveReport;
 
-use super::{INTERVAL, Member, REPORT_FILE, State, durable_end, turn};
+use super::{DRILL_FILE, INTERVAL, Member, REPORT_FILE, State, durable_end, turn};
 use crate::disk::{Disk, RealDisk};
 use crate::segment::REPORT_LIFE;
 
 /// How long one upload of WAL may take before the next member steps in.
 const STALL_PATIENCE: Duration = Duration::from_secs(30);
+/// The same while bytes are flowing. Members often share a link, which a second upload only makes slower.
+const SLOW_UPLOAD_LIMIT: Duration = Duration::from_mins(10);
 /// How long a member may lack durable log before the next one steps in.
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(2);
 /// How much longer than the delay WAL may wait before that is reported as a problem.
 const LAG_PATIENCE: Duration = Duration::from_secs(30);
+/// How long to report a panic. The task is restarted sooner, so one that keeps panicking stays reported.
+const PANIC_MEMORY: Duration = Duration::from_mins(1);
 /// How often to save a report that has changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The most positions whose age is remembered. Later WAL counts as old as the last of them.
@@ -23,12 +27,13 @@ const MAX_WAITING: usize = 4096;
 const MAX_PROBLEM_BYTES: usize = 500;
 
 impl Member {
-    /// Runs until the task is aborted.
+    /// Runs until the task is aborted, or the volume turns out to have no archive.
     pub(in crate::node) async fn watch(self) {
         let (mut fit_since, mut saved_at) = (None, Instant::now());
+        let mut saved_id = self.summary().archive_id;
         let view = self.segment.subscribe();
         let mut to_reach = (view.borrow().vdl, Instant::now());
-        loop {
+        while !self.segment.archive.is_exempt() {
             let now = *view.borrow();
             if now.scl >= to_reach.0 {
                 to_reach = (now.vdl, Instant::now());
@@ -36,10 +41,11 @@ impl Member {
             let is_fit = to_reach.1.elapsed() < CATCH_UP_PATIENCE && self.has_log_and_pages();
             fit_since = is_fit.then(|| fit_since.unwrap_or_else(Instant::now));
             let report = self.update_report(fit_since);
-            if saved_at.elapsed() >= SAVE_INTERVAL
+            // A new archive must be known after a restart without its mount.
+            if (saved_at.elapsed() >= SAVE_INTERVAL || saved_id != report.summary.archive_id)
                 && self.archiver.state.lock().saved_revision != report.revision
             {
-                saved_at = Instant::now();
+                (saved_at, saved_id) = (Instant::now(), report.summary.archive_id);
                 match block_in_place(|| {
                     RealDisk.replace(
                         &self.archiver.dir.join(REPORT_FILE),
@@ -52,6 +58,11 @@ impl Member {
             }
             tokio::time::sleep(INTERVAL).await;
         }
+        *self.archiver.state.lock() = State::default();
+        while block_in_place(|| RealDisk.replace(&self.archiver.dir.join(DRILL_FILE), &[])).is_err() {
+            tokio::time::sleep(SAVE_INTERVAL).await;
+        }
+        self.archiver.state.lock().is_exempt = true;
     }
 
     fn has_log_and_pages(&self) -> bool {
@@ -92,9 +103,9 @@ impl Member {
                 .push_back((durable, merged.map_or_else(Instant::now, |(_, since)| since)));
         }
         let continues_archive = log_begin <= archived || !archived.is_valid();
-        // The earlier members need a moment to be heard from.
-        let knows_peers = fit_since
-            .is_some_and(|since| since.elapsed() >= REPORT_LIFE || order.first() == Some(&segment.id()));
+        // The earlier members need a moment to be heard from. Even the first one must learn whether an archive has been begun.
+        let is_first = order.first() == Some(&segment.id()) && (state.revision > 0 || !peers.is_empty());
+        let knows_peers = fit_since.is_some_and(|since| since.elapsed() >= REPORT_LIFE || is_first);
         if knows_peers && turn::is_turn_of(segment.id(), continues_archive, &order, &peers) {
             state.turn_since.get_or_insert_with(Instant::now);
         } else {
@@ -105,33 +116,50 @@ impl Member {
                 state.wrong_clock,
             ) = (None, None, None, None);
         }
-        let is_stalled = state
-            .busy_since
-            .is_some_and(|since| since.elapsed() >= STALL_PATIENCE);
+        let is_stalled = state.busy_since.is_some_and(|since| {
+            let is_flowing = self.archiver.settings.archive.is_sending_to_bucket();
+            since.elapsed()
+                >= if is_flowing {
+                    SLOW_UPLOAD_LIMIT
+                } else {
+                    STALL_PATIENCE
+                }
+        });
         // This member keeps its own turn, so WAL and retries go on even if all snapshots fail. A snapshot is no reason to
         // call in a member that would leave a gap in the WAL.
         let needs_help = state.snapshot_failure.is_some()
             && peers
                 .values()
                 .all(|peer| peer.continues_archive || !peer.can_upload);
+        state.panic.take_if(|(_, at)| at.elapsed() >= PANIC_MEMORY);
+        let has_failed =
+            state.wal_failure.is_some() || state.access_failure.is_some() || state.panic.is_some();
         let report = ArchiveReport {
             url,
             summary: state.summary,
             revision: state.revision,
-            can_upload: fit_since.is_some() && state.wal_failure.is_none() && !is_stalled && !needs_help,
+            can_upload: fit_since.is_some() && !has_failed && !is_stalled && !needs_help,
             continues_archive,
             lag: state.lag(),
+            is_overdue: self.is_overdue(&state),
             problem: self.problem(&state),
         };
         segment.archive.publish(report.clone());
         report
     }
 
+    fn is_overdue(&self, state: &State) -> bool {
+        state.lag() > self.archiver.settings.delay + LAG_PATIENCE
+    }
+
     fn problem(&self, state: &State) -> Option<String> {
-        let is_late = state.lag() > self.archiver.settings.delay + LAG_PATIENCE;
-        let late = is_late.then(|| format!("WAL has been waiting for {} seconds", state.lag().as_secs()));
+        let late = self
+            .is_overdue(state)
+            .then(|| format!("WAL has been waiting for {} seconds", state.lag().as_secs()));
         let mut problem = [
+            &state.panic.as_ref().map(|(problem, _)| problem.clone()),
             &state.wal_failure,
+            &state.access_failure,
             &state.snapshot_failure,
             &state.wrong_clock,
             &late,

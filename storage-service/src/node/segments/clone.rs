@@ -17,6 +17,7 @@ use types::{Lsn, SegmentId};
 use super::Segments;
 use crate::derived::{DerivedError, OpenSnapshot, Snapshot, remove_directory};
 use crate::log::DiskPressure;
+use crate::node::archiver::DRILL_FILE;
 use crate::node::{NoAnswer, OpenSegment, VolumeLabel};
 use crate::segment::{Segment, ValueFile};
 
@@ -70,6 +71,9 @@ impl Segments {
                 log_from.min(fork.shortest_log)..fork.lsn(),
                 meta.scl,
             )?;
+            if request.is_archive_exempt {
+                self.disk().replace(&dir.join(DRILL_FILE), &[])?;
+            }
             Segment::format(&**self.disk(), dir, &meta)?;
             for name in ValueName::ALL {
                 let saved = original.segment.value_file(name).read().unwrap_or_default();

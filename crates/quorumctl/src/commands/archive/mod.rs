@@ -1,7 +1,16 @@
 //! `quorumctl archive`, and `quorumctl volume restore`.
 
+mod compare;
+mod delete;
 mod drill;
+mod drill_cleanup;
+mod drill_server;
+pub mod health;
+mod init;
+mod interrupt;
 mod journal;
+mod list;
+mod plan;
 mod progress;
 pub mod restore;
 mod source;
@@ -23,7 +32,7 @@ pub enum ArchiveCommand {
     Status(status::StatusFlags),
     /// Read and check everything that a restore could need
     #[command(
-        after_help = "Example:\n  quorumctl archive verify --from s3://backups/pg --volume shop\n\nThe exit status is 1 if anything is missing or damaged."
+        after_help = "Example:\n  quorumctl archive verify --from s3://backups/pg --volume shop\n\nThe exit status is 1 if anything is missing or damaged, or if the archive lags behind its volume."
     )]
     Verify(Source),
     /// Restore the volume, start a server on it, run pg_amcheck, and remove both again
@@ -31,13 +40,29 @@ pub enum ArchiveCommand {
         after_help = "Example:\n  quorumctl --nodes NODES archive drill --from s3://backups/pg --volume shop\n\nRun it as an account other than root, on a machine with PostgreSQL and the extension."
     )]
     Drill(drill::Drill),
+    /// Let the nodes begin a volume's archive again, after it was lost
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES --volume shop archive init\n\nA volume's first archive needs no such command."
+    )]
+    Init(Source),
+    /// List the volumes in an archive, including deleted ones, with names, dates and sizes
+    #[command(after_help = "Example:\n  quorumctl archive list --from s3://backups/pg")]
+    List(Source),
+    /// Delete the archive of a deleted volume
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES archive delete --from s3://backups/pg --volume staging"
+    )]
+    Delete(delete::DeleteFlags),
 }
 
 impl ArchiveCommand {
     pub fn source(&self) -> &Source {
         match self {
             ArchiveCommand::Status(flags) => &flags.source,
-            ArchiveCommand::Verify(source) => source,
+            ArchiveCommand::Verify(source) | ArchiveCommand::Init(source) | ArchiveCommand::List(source) => {
+                source
+            }
+            ArchiveCommand::Delete(flags) => &flags.source,
             ArchiveCommand::Drill(drill) => &drill.flags.source,
         }
     }
@@ -47,6 +72,9 @@ pub async fn run(invocation: &Invocation<'_>, command: &ArchiveCommand) -> Resul
     match command {
         ArchiveCommand::Status(flags) => status::status(invocation, flags).await,
         ArchiveCommand::Verify(source) => status::verify(invocation, source).await,
+        ArchiveCommand::List(source) => list::run(invocation, source).await,
+        ArchiveCommand::Delete(flags) => delete::run(invocation, flags).await,
+        ArchiveCommand::Init(source) => init::run(invocation, source).await,
         ArchiveCommand::Drill(drill) => drill::run(invocation, drill).await,
     }
 }
