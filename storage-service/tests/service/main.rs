@@ -6,6 +6,7 @@ mod authority;
 mod catch_up_turns;
 mod clones;
 mod cuts;
+mod damaged_reads;
 mod database_copy;
 mod derived_copies;
 mod derived_damage;

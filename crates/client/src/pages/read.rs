@@ -24,7 +24,8 @@ pub enum PageError {
     /// Time ran out. Contains each segment's last failure.
     #[error("no storage node could answer:\n{}", .0.join("\n"))]
     NoAnswer(Vec<String>),
-    /// Every segment that answered reports that the page cannot be built. Waiting does not help.
+    /// Every segment that answered reports that the page cannot be built, and they are all that exist or a read quorum.
+    /// Waiting does not help.
     #[error("{0}")]
     CannotBeBuilt(String),
     /// The volume belongs to a later epoch.
@@ -221,20 +222,27 @@ fn fenced(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Option<F
 }
 
 /// Returns the reason if every segment was asked and all that could answer reported that the page cannot be built.
+/// Unreachable segments may have good copies, unless a read quorum has failed alike: then the cause is in the log, which all share.
 fn cannot_be_built(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Option<String> {
     if failures.len() < reader.segments.len() {
         return None;
     }
-    let mut message = None;
-    for (_, failure) in failures {
+    let (mut message, mut failed, mut is_any_unreachable) = (None, Vec::new(), false);
+    for (index, failure) in failures {
         match failure {
-            SegmentFailure::Page(text) => message = Some(text.clone()),
-            SegmentFailure::Call(CallError::Unreachable(_) | CallError::NotANode(_)) => {}
+            SegmentFailure::Page(text) => {
+                message = Some(text.clone());
+                failed.push(reader.segments[*index].member.segment);
+            }
+            SegmentFailure::Call(CallError::Unreachable(_) | CallError::NotANode(_)) => {
+                is_any_unreachable = true
+            }
             SegmentFailure::Call(CallError::Refused(refused)) if refused.reason == Refusal::NotMember => {}
             SegmentFailure::Call(_) => return None,
         }
     }
-    message
+    let quorum = QuorumSet::of(&reader.attachment().membership);
+    message.filter(|_| !is_any_unreachable || quorum.is_read_quorum(|segment| failed.contains(&segment)))
 }
 
 fn describe(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Vec<String> {
