@@ -20,3 +20,4 @@ pub mod node;
 mod own_thread;
 pub mod segment;
 pub mod services;
+mod tasks;

@@ -50,6 +50,8 @@ pub struct SegmentStatus {
     pub message: String,
     /// Warnings about the volume's servers, for people.
     pub warnings: Vec<String>,
+    /// Background work of the segment or its node that has panicked recently or keeps failing.
+    pub failing_tasks: Vec<String>,
     pub membership: Option<Membership>,
     pub facts: Option<ClusterFacts>,
     pub base: Option<Base>,
@@ -132,6 +134,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             is_closed: wire.is_closed,
             is_left_behind: wire.is_left_behind,
             warnings: wire.warnings.clone(),
+            failing_tasks: wire.failing_tasks.clone(),
             segment: SegmentId(uuid_from_wire(&wire.segment, "the segment")?),
             volume: match wire.volume.is_empty() {
                 true => None,

@@ -275,6 +275,15 @@ impl Derived {
         damaged.map(|unusable| unusable.why.clone())
     }
 
+    /// Returns the reason why indexing or coalescing stands still, or why an undamaged store cannot be opened.
+    pub fn failure(&self) -> Option<String> {
+        match self.engine() {
+            Ok(engine) => engine.stalled(),
+            Err(DerivedError::NoPages(why)) if self.damage().is_none() => Some(why),
+            Err(_) => None,
+        }
+    }
+
     /// Reads the whole store if it fails repeatedly, and notes the first place that cannot be read. Blocks on disk I/O
     /// for a long time.
     pub fn check_failing_store(&self) {

@@ -59,7 +59,12 @@ type NodeFigure = (&'static str, &'static str, fn(&ObservedNode) -> u64);
 type PeerFigure = (&'static str, &'static str, fn(&Reading, Lsn) -> u64);
 type ReplicaFigure = (&'static str, &'static str, fn(&ServerReport) -> f64);
 
-const NODE_GAUGES: [NodeFigure; 5] = [
+const NODE_GAUGES: [NodeFigure; 6] = [
+    (
+        "node_tasks_failing",
+        "The node's own background tasks that have panicked recently or keep failing",
+        |node| node.segments.tasks.failing().len() as u64,
+    ),
     (
         "disk_free_bytes",
         "Free space on the disk of the data directory",
@@ -101,7 +106,12 @@ const NODE_COUNTERS: [NodeFigure; 3] = [
     ),
 ];
 
-const GAUGES: [Figure; 20] = [
+const GAUGES: [Figure; 21] = [
+    (
+        "tasks_failing",
+        "Background tasks that have panicked recently or keep failing",
+        |it| it.open.failing_tasks().len() as u64,
+    ),
     (
         "membership_version",
         "Version of the membership; each replacement adds two",

@@ -16,6 +16,7 @@ use types::Lsn;
 
 use crate::derived::{Derived, DerivedError, OpenSnapshot, Snapshot, remove_directory};
 use crate::log::{DiskPressure, HotLog, LogHold};
+use crate::tasks::{Tasks, resume_panic};
 
 /// How many snapshots to make in the length of a window. Each may come to cost as much as the page store.
 const SNAPSHOTS_PER_WINDOW: u32 = 3;
@@ -62,6 +63,7 @@ impl KeptSnapshot {
 }
 
 impl Backtrack {
+    pub(super) const TASK: &str = "keeping snapshots for clones";
     /// The name of the snapshots' directory in that of the segment.
     pub(super) const DIRECTORY: &str = "backtrack";
 
@@ -110,7 +112,7 @@ impl Backtrack {
     }
 
     /// Makes and removes snapshots until the task is aborted.
-    pub(super) async fn run(self: Arc<Self>, derived: Arc<Derived>) {
+    pub(super) async fn run(self: Arc<Self>, tasks: Arc<Tasks>, derived: Arc<Derived>) {
         if self.window.is_zero() {
             return;
         }
@@ -118,7 +120,11 @@ impl Backtrack {
         loop {
             let (this, derived) = (Arc::clone(&self), Arc::clone(&derived));
             let round = tokio::task::spawn_blocking(move || this.round(&derived, this.log.disk_pressure()));
-            if let Err(error) = round.await.unwrap_or_else(|panic| Err(panic.into())) {
+            let Ok(outcome) = round.await.map_err(resume_panic) else {
+                return;
+            };
+            tasks.note(Backtrack::TASK, &outcome);
+            if let Err(error) = outcome {
                 tracing::warn!(%error, "could not make a snapshot in {}", self.dir.display());
             }
             clock.tick(INTERVAL).await;

@@ -44,7 +44,9 @@ pub async fn run(segment: Arc<Segment>) {
             continue;
         };
         turn += 1;
-        match copy_newest(&segment, &membership, was_answered.then_some(turn), &mut channels).await {
+        let copied = copy_newest(&segment, &membership, was_answered.then_some(turn), &mut channels).await;
+        segment.tasks.note("copying slots", &copied);
+        match copied {
             Ok(is_answered) => was_answered = is_answered,
             Err(error) => {
                 tracing::warn!(node = %segment.settings().node, "the replication slots could not be copied: {error}");

@@ -23,6 +23,7 @@ use crate::derived::{Derived, DerivedError, IncomingSnapshot, SnapshotListing};
 use crate::own_thread;
 use crate::segment::Segment;
 
+pub const TASK: &str = "replacing the page store";
 /// How often to check whether a copy is needed.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait before asking again. The pause doubles each time that all peers have failed.
@@ -75,7 +76,7 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
             }
         };
         if let Err(error) = tokio::task::spawn_blocking(check).await {
-            tracing::error!("checking the page store has failed: {error}");
+            return crate::tasks::resume_panic(error);
         }
         let Some(why) = derived.damage() else {
             segment.clock().tick(INTERVAL).await;
@@ -89,6 +90,7 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
         }
         .replace_store()
         .await;
+        segment.tasks.note_success(TASK);
         copies += 1;
         tokio::time::sleep(pause_after_copy).await;
         pause_after_copy = (pause_after_copy * 2).min(MAX_PAUSE_AFTER_COPY);
@@ -114,14 +116,17 @@ impl Receiver {
         }
         let mut pause = RETRY_PAUSE;
         while self.derived.damage().is_some() {
+            let mut outcome = Ok(());
             for donor in self.donors() {
                 match self.copy_from(donor).await {
                     Ok(()) => return,
                     Err(error) => {
-                        tracing::info!(%node, %donor, %error, "this peer's pages cannot be copied now")
+                        tracing::info!(%node, %donor, %error, "this peer's pages cannot be copied now");
+                        outcome = Err(error);
                     }
                 }
             }
+            self.segment.tasks.note(TASK, &outcome);
             block_in_place(|| self.derived.abandon_copy());
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(MAX_RETRY_PAUSE);

@@ -90,7 +90,7 @@ async fn mend_place(
         let take = move || take_copies(&taking, place, &wanted, copies, at);
         match tokio::task::spawn_blocking(take).await {
             Ok(left) => pages = left,
-            Err(error) => return tracing::error!("mending pages has failed: {error}"),
+            Err(error) => return crate::tasks::resume_panic(error),
         }
         if pages.is_empty() {
             return;

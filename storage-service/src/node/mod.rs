@@ -133,7 +133,10 @@ impl Node {
         access: Arc<Access>,
         lock: DataDirLock,
     ) -> Node {
-        let sweeper = tokio::spawn(Arc::clone(&segments).sweep());
+        let swept = Arc::clone(&segments);
+        let sweeper = segments
+            .tasks
+            .spawn("sweeping segments", move || Arc::clone(&swept).sweep());
         let observed = ObservedNode {
             segments,
             refused_page_requests: Arc::default(),

@@ -1,11 +1,9 @@
 //! A segment in service: its log, its derived state and its background tasks.
 
-use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -21,7 +19,6 @@ use crate::log::DiskPressure;
 use crate::metrics::Latency;
 use crate::segment::{DerivedState, Segment, SegmentError, SegmentSettings};
 
-const PAUSE_AFTER_PANIC: Duration = Duration::from_secs(1);
 /// How long to wait for work on other threads after the tasks have ended, and how often to check.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(1);
 const SETTLE_POLL: Duration = Duration::from_millis(5);
@@ -135,13 +132,16 @@ impl OpenSegment {
     pub(super) fn start_tasks(&self) {
         self.segment.clock().note_activity();
         let OpenSegment { segment, derived, .. } = self;
+        let backtrack = Arc::clone(&self.backtrack);
         *self.tasks.lock() = vec![
-            tokio::spawn(Arc::clone(&self.backtrack).run(Arc::clone(derived))),
+            keep_running(Backtrack::TASK, segment, derived, move |segment, derived| {
+                Arc::clone(&backtrack).run(Arc::clone(&segment.tasks), derived)
+            }),
             keep_running("catching up", segment, derived, |segment, _| segment.catch_up()),
             keep_running("upkeep", segment, derived, |segment, _| segment.keep_up()),
             keep_running("scrubbing", segment, derived, scrub::run),
             keep_running("mending pages", segment, derived, mend::run),
-            keep_running("replacing the page store", segment, derived, copy_store::run),
+            keep_running(copy_store::TASK, segment, derived, copy_store::run),
             keep_running("copying slots", segment, derived, |segment, _| {
                 copy_slots::run(segment)
             }),
@@ -168,6 +168,17 @@ impl OpenSegment {
                 .lock()
                 .push(keep_running(name, &self.segment, &self.derived, run));
         }
+    }
+
+    /// Describes the background work that has panicked recently or keeps failing.
+    pub fn failing_tasks(&self) -> Vec<String> {
+        let mut failing = self.segment.tasks.failing();
+        failing.extend(
+            self.derived
+                .failure()
+                .map(|why| format!("building pages keeps failing: {why}")),
+        );
+        failing
     }
 
     pub(super) fn has_archive_work(&self) -> bool {
@@ -228,13 +239,7 @@ fn keep_running<T: Future<Output = ()> + Send + 'static>(
     task: impl Fn(Arc<Segment>, Arc<Derived>) -> T + Send + Sync + 'static,
 ) -> JoinHandle<()> {
     let (segment, derived) = (Arc::clone(segment), Arc::clone(derived));
-    tokio::spawn(async move {
-        let run = || task(Arc::clone(&segment), Arc::clone(&derived));
-        while AssertUnwindSafe(run()).catch_unwind().await.is_err() {
-            tracing::error!(node = %segment.settings().node, "{name} has panicked and is being restarted");
-            tokio::time::sleep(PAUSE_AFTER_PANIC).await;
-        }
-    })
+    Arc::clone(&segment.tasks).spawn(name, move || task(Arc::clone(&segment), Arc::clone(&derived)))
 }
 
 /// Checks that log and derived state belong together. They are stored separately, so one of them may have been lost.

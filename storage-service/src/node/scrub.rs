@@ -11,8 +11,7 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
         let (derived, log_begin) = (Arc::clone(&derived), segment.log().begin());
         match tokio::task::spawn_blocking(move || derived.scrub_some(log_begin)).await {
             Ok(pause) => tokio::time::sleep(pause).await,
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            Err(_) => return,
+            Err(error) => return crate::tasks::resume_panic(error),
         }
     }
 }

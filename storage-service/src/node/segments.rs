@@ -49,6 +49,8 @@ pub struct Segments {
     clock: Clock,
     dir: DataDir,
     entries: RwLock<BTreeMap<SegmentId, Arc<Entry>>>,
+    /// The node's own background work.
+    pub(crate) tasks: Arc<crate::tasks::Tasks>,
     /// The time at which each retired directory was retired, or found at the start.
     retired: Mutex<Vec<(SegmentId, Instant)>>,
     /// A lock for the directory of each restore that is being worked on.
@@ -189,6 +191,7 @@ impl Segments {
         Ok(Segments {
             clock: Clock::new(config.idle),
             entries: RwLock::new(entries.collect()),
+            tasks: Arc::default(),
             retired: Mutex::new(
                 retired
                     .into_iter()

@@ -40,7 +40,7 @@ impl Segment {
                 }
             };
             if let Err(error) = tokio::task::spawn_blocking(work).await {
-                tracing::error!(node = %self.settings.node, "upkeep has failed: {error}");
+                return crate::tasks::resume_panic(error);
             }
         }
     }
@@ -58,7 +58,9 @@ impl Segment {
             guarded.sequence += 1;
             (meta, guarded.sequence)
         };
-        if let Err(error) = self.meta.persist(&meta, sequence) {
+        let persisted = self.meta.persist(&meta, sequence);
+        self.tasks.note("refreshing the metadata", &persisted);
+        if let Err(error) = persisted {
             tracing::warn!(node = %self.settings.node, "the metadata could not be refreshed: {error}");
             self.state.lock().machine.refresh_failed();
         }
@@ -83,7 +85,9 @@ impl Segment {
         let node = &self.settings.node;
         let before = self.members_left_behind();
         let begin = self.log.begin();
-        match self.log.trim(needs) {
+        let trimmed = self.log.trim(needs);
+        self.tasks.note("trimming the log", &trimmed);
+        match trimmed {
             Ok(0) => {}
             Ok(files) => tracing::debug!(%node, files, ?needs, "trimmed the log"),
             Err(error) => tracing::warn!(%node, "the log could not be trimmed: {error}"),

@@ -10,7 +10,7 @@ use quorum::segment::SegmentMachine;
 use types::VolumeId;
 
 use crate::access::Grant;
-use crate::node::{Condition, ListedSegment, NodeConfig, OpenSegment, Segments};
+use crate::node::{Condition, ListedSegment, OpenSegment, Segments};
 use crate::segment::ClosedSegment;
 
 /// Reports the segments that the client may read. With `wanted`, it leaves out those of other volumes.
@@ -31,14 +31,15 @@ pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>)
         is_draining: segments.is_draining(),
         segments: shown
             .iter()
-            .filter_map(|listed| segment_status(config, listed))
+            .filter_map(|listed| segment_status(segments, listed))
             .collect(),
         has_other_volumes: others.iter().any(|listed| !listed.condition.is_unassigned()),
     }
 }
 
-fn segment_status(config: &NodeConfig, listed: &ListedSegment) -> Option<v1::SegmentStatus> {
-    let status = match &listed.condition {
+fn segment_status(segments: &Segments, listed: &ListedSegment) -> Option<v1::SegmentStatus> {
+    let config = segments.config();
+    let mut status = match &listed.condition {
         Condition::Open(open) => open_status(open),
         Condition::Closed(closed) => closed_status(closed),
         Condition::Unusable { why, .. } => v1::SegmentStatus {
@@ -54,6 +55,10 @@ fn segment_status(config: &NodeConfig, listed: &ListedSegment) -> Option<v1::Seg
         },
         Condition::Removed => return None,
     };
+    status.failing_tasks.extend(segments.tasks.failing());
+    if status.message.is_empty() {
+        status.message = status.failing_tasks.join("; ");
+    }
     let name = listed.label.as_ref().and_then(|label| label.name.as_ref());
     Some(v1::SegmentStatus {
         node: config.name.0.clone(),
@@ -68,7 +73,8 @@ fn segment_status(config: &NodeConfig, listed: &ListedSegment) -> Option<v1::Seg
     })
 }
 
-fn open_status(OpenSegment { segment, derived, .. }: &OpenSegment) -> v1::SegmentStatus {
+fn open_status(open: &OpenSegment) -> v1::SegmentStatus {
+    let OpenSegment { segment, derived, .. } = open;
     let stats = derived.stats();
     let log = segment.log();
     let trouble = segment.left_behind().or_else(|| stats.trouble());
@@ -88,6 +94,7 @@ fn open_status(OpenSegment { segment, derived, .. }: &OpenSegment) -> v1::Segmen
             .iter()
             .filter_map(|server| server.report.release_warning())
             .collect(),
+        failing_tasks: open.failing_tasks(),
         indexed_lsn: stats.indexed.0,
         applied_lsn: stats.applied.0,
         floor_lsn: stats.floor.0,

@@ -6,6 +6,7 @@
 
 mod campaign;
 mod disks;
+mod failing_tasks;
 mod frozen_nodes;
 mod full_node_disks;
 mod full_replica_disk;

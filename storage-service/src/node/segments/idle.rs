@@ -28,12 +28,15 @@ impl Segments {
             self.clock.tick(INTERVAL).await;
             self.open_for_scrub(&mut scrubbed).await;
             self.open_for_archive(&mut unarchived, &mut archiving).await;
+            let mut swept = Ok(());
             for entry in self.entries() {
                 let segment = entry.segment;
                 if let Err(problem) = self.sweep_segment(entry).await {
                     tracing::warn!(node = %self.config.name, %segment, ?problem, "could not put an unused segment away");
+                    swept = Err(format!("segment {segment}: {problem:?}"));
                 }
             }
+            self.tasks.note("sweeping segments", &swept);
             let this = Arc::clone(&self);
             let free = move || {
                 this.free_abandoned_restores();
@@ -44,7 +47,7 @@ impl Segments {
                 })
             };
             if let Err(error) = spawn_blocking(free).await {
-                tracing::error!(node = %self.config.name, "freeing retired segments has failed: {error}");
+                crate::tasks::resume_panic(error);
             }
         }
     }
