@@ -66,10 +66,19 @@ impl PositionKeeper {
     /// Asks all segments to keep everything readable at `lsn` and later positions. Returns their answers, in the order of
     /// the members.
     pub async fn keep_readable(&self, lsn: Lsn) -> Vec<KeptAt> {
+        self.ask_all(lsn, false).await
+    }
+
+    /// The same for a replica that has started, and reads only pages. Segments let it lag much further.
+    pub async fn keep_pages_readable(&self, lsn: Lsn) -> Vec<KeptAt> {
+        self.ask_all(lsn, true).await
+    }
+
+    async fn ask_all(&self, lsn: Lsn, only_pages: bool) -> Vec<KeptAt> {
         let members = self.attachment.membership.members.iter().zip(&self.nodes);
         join_all(members.map(async |(member, node)| {
             let mut is_lost = false;
-            let outcome = self.ask(member, node, lsn, &mut is_lost).await;
+            let outcome = self.ask(member, node, lsn, only_pages, &mut is_lost).await;
             let member = member.clone();
             KeptAt {
                 member,
@@ -85,11 +94,13 @@ impl PositionKeeper {
         member: &SegmentMember,
         node: &NodeClient,
         lsn: Lsn,
+        only_pages: bool,
         is_lost: &mut bool,
     ) -> Result<(), CallError> {
         let request = v1::KeepReadableRequest {
             context: Some(self.attachment.context(member.segment).into()),
             lsn: lsn.0,
+            only_pages,
             compute: uuid_to_wire(self.compute.0),
         };
         let reply = within(PATIENCE, node.pages().keep_readable(request)).await?;

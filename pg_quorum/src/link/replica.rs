@@ -130,7 +130,7 @@ impl ReplicaLink {
 
     async fn keep_readable(&mut self) -> anyhow::Result<()> {
         let position = self.state.vdl();
-        let answers = self.keeper.keep_readable(position).await;
+        let answers = self.keeper.keep_pages_readable(position).await;
         self.publish_status(&answers);
         self.holds.send_replace(
             answers

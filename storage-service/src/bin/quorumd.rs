@@ -109,6 +109,9 @@ struct Flags {
     /// Send pages to a peer at no more than this rate. The node also slows down by itself when commits suffer.
     #[arg(long, value_name = "BYTES")]
     copy_bytes_per_second: Option<NonZeroU64>,
+    /// Keep pages readable for a replica that lags by up to this much log (default: 16GB).
+    #[arg(long, value_name = "SIZE")]
+    max_replica_lag: Option<input::Size>,
     /// Use at most this many threads of the process to turn log into pages (default: one per core). Those that work in
     /// the background have a lower priority than everything else.
     #[arg(long, value_name = "N")]
@@ -162,6 +165,7 @@ struct ConfigFile {
     scrub_seconds: Option<u64>,
     copy_bytes_per_second: Option<NonZeroU64>,
     redo_threads: Option<NonZeroUsize>,
+    max_replica_lag: Option<input::Size>,
     #[serde(default)]
     skip_record: Vec<String>,
     #[serde(flatten)]
@@ -318,6 +322,9 @@ fn nodes(flags: &Flags, file: &ConfigFile) -> anyhow::Result<Vec<NodeConfig>> {
         }
         if let Some(rate) = flags.copy_bytes_per_second.or(file.copy_bytes_per_second) {
             node.derived.copy_bytes_per_second = rate.get();
+        }
+        if let Some(lag) = flags.max_replica_lag.or(file.max_replica_lag) {
+            node.derived.max_replica_lag_bytes = lag.0;
         }
         if let Some(delay) = flags.test_append_delay_ms {
             node.log.sync_delay = Duration::from_millis(delay);

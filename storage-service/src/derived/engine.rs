@@ -7,7 +7,7 @@
 //! Lock order: `state` before the store's views. While `state` is locked, there is no waiting for the log or the disk,
 //! except to look up metadata.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -48,6 +48,10 @@ pub struct Engine {
     pub is_copying_database: AtomicBool,
     /// Whether the index takes more than [`DerivedSettings::ample_index_bytes`]. Can be read without the state's lock.
     pub is_memory_short: AtomicBool,
+    /// Whether the disk has no space for what only lagging replicas need.
+    pub is_disk_short: AtomicBool,
+    /// The directory for the files of past rounds.
+    pub past_directory: PathBuf,
     /// When coalescing was last asked to pause for an attach.
     pub attach_expected_at: Mutex<Option<Instant>>,
     pub counters: Counters,
@@ -135,7 +139,11 @@ impl Engine {
         let (base, state) = recover(store.view().as_ref())?;
         indexed.all.send_replace(state.indexed);
         indexed.with_room.send_replace(state.indexed);
+        let past_directory = directory.with_file_name("past");
+        super::remove_directory(&past_directory);
         Ok(Engine {
+            past_directory,
+            is_disk_short: AtomicBool::new(false),
             unbuildable: UnbuildablePages::new(settings.clock.clone()),
             base,
             settings,

@@ -56,6 +56,7 @@ pub use state::redo_threads::RedoThreads;
 use content::import::Import;
 use engine::{BackgroundWork, Engine, IndexProgress};
 
+use state::replicas::Reads;
 use store::{Space, StoreError};
 
 /// Statistics of the derived state, for people.
@@ -577,14 +578,30 @@ impl Derived {
     /// # Errors
     /// `at` is below what is kept.
     pub fn keep_readable(&self, by: ComputeId, at: Lsn) -> Result<(), DerivedError> {
+        self.keep(by, at, Reads::Everything)
+    }
+
+    /// Like [`Derived::keep_readable`] for pages alone. They stay readable regardless of memory, up to
+    /// [`DerivedSettings::max_replica_lag_bytes`].
+    ///
+    /// # Errors
+    /// `at` is below what is kept.
+    pub fn keep_pages_readable(&self, by: ComputeId, at: Lsn) -> Result<(), DerivedError> {
+        self.keep(by, at, Reads::Pages)
+    }
+
+    fn keep(&self, by: ComputeId, at: Lsn, reads: Reads) -> Result<(), DerivedError> {
         let engine = self.engine()?;
         // A round determines its target under the same lock.
         let mut state = engine.state.write();
-        let floor = state.floor();
+        let floor = match reads {
+            Reads::Everything => state.floor(),
+            Reads::Pages => state.oldest_pages(),
+        };
         if at < floor {
             return Err(DerivedError::TooOld { asked: at, floor });
         }
-        state.replicas.keep(by, at, Instant::now());
+        state.replicas.keep(by, at, reads, Instant::now());
         Ok(())
     }
 

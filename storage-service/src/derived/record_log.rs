@@ -4,6 +4,7 @@ use std::io;
 
 use types::Lsn;
 
+use crate::log::LogHold;
 pub use crate::log::{LogPosition, LogRecords, LogView, StoredRecord};
 
 /// The segment's log below its SCL. Records that were cut off are never returned.
@@ -26,9 +27,18 @@ pub trait RecordLog: Send + Sync + 'static {
         buffer: &mut Vec<u8>,
         take: &mut dyn FnMut(&[u8]) -> bool,
     ) -> io::Result<()>;
+
+    /// Keeps the records that end above `from` until the result is dropped. `None` for a log that is never trimmed.
+    fn hold(&self, _from: Lsn) -> Option<LogHold> {
+        None
+    }
 }
 
 impl RecordLog for crate::log::HotLog {
+    fn hold(&self, from: Lsn) -> Option<LogHold> {
+        Some(crate::log::HotLog::hold(self, from))
+    }
+
     fn read_records(&self, previous_end: Lsn, max_bytes: usize, records: &mut LogRecords) -> io::Result<()> {
         crate::log::HotLog::read_records(self, previous_end, max_bytes, records)
     }

@@ -33,6 +33,8 @@ pub struct DerivedSettings {
     /// Maximum bytes of page images to keep for readers at old positions. Above this, these readers get an error saying
     /// that their position is too old.
     pub held_bytes: u64,
+    /// How much log a replica may lag behind the persisted state before it loses its position.
+    pub max_replica_lag_bytes: u64,
     /// How long a read waits for records that are on their way.
     pub read_wait: Duration,
     /// How long to keep a snapshot that no peer is copying.
@@ -84,6 +86,11 @@ impl DerivedSettings {
         self.index_bytes / 8 * 5
     }
 
+    /// Returns how much memory the resets may take that cannot be carried out because of readers at old positions.
+    pub fn held_reset_bytes(&self) -> usize {
+        self.index_bytes / 4
+    }
+
     /// Returns the memory usage above which memory is short, so that log is not indexed unless a reader is waiting for
     /// it.
     pub fn ample_index_bytes(&self) -> usize {
@@ -102,6 +109,7 @@ impl Default for DerivedSettings {
             pages_per_batch: 64,
             rest_factor: 3,
             held_bytes: 64 << 30,
+            max_replica_lag_bytes: 16 << 30,
             read_wait: Duration::from_secs(5),
             snapshot_expiry: Duration::from_secs(600),
             copy_bytes_per_second: 4 << 30,

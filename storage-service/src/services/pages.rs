@@ -151,7 +151,11 @@ impl PagesService {
         let by = uuid_from_wire(&request.compute, "the replica").map_err(Status::from)?;
         let at = Lsn(request.lsn);
         let kept = blocking(derived, move |derived| {
-            Ok(match derived.keep_readable(ComputeId(by), at) {
+            let kept = match request.only_pages {
+                true => derived.keep_pages_readable(ComputeId(by), at),
+                false => derived.keep_readable(ComputeId(by), at),
+            };
+            Ok(match kept {
                 Err(error @ DerivedError::TooOld { .. }) => Err(error),
                 other => Ok(other?),
             })

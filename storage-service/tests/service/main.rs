@@ -25,6 +25,7 @@ mod hedged_reads;
 mod hot_log;
 mod idle_nodes;
 mod keepalive;
+mod lagging_replicas;
 mod large_record;
 mod log_output;
 mod log_recycling;

@@ -13,5 +13,6 @@ mod full_replica_disk;
 mod full_server_disk;
 mod lost_writes;
 mod node_disks;
+mod paused_replica;
 mod stops;
 mod writeback;

@@ -116,6 +116,9 @@ impl Leftovers {
         let (held, applied, view) = {
             let mut state = engine.state.write();
             let applied = state.applied;
+            if !state.past.is_empty() {
+                return Ok(false); // replicas still read replaced images
+            }
             if state.pins.take_leftovers(applied) {
                 self.next = Some(Vec::new());
             }
@@ -171,7 +174,9 @@ fn delete_some_hidden(engine: &Engine, applied: Lsn) -> Result<bool, DerivedErro
     let resets = {
         let state = engine.state.read();
         let through = state.pins.lowest().map_or(applied, |lowest| lowest.min(applied));
-        state.resets.oldest_through(through, RESETS_AT_ONCE)
+        state
+            .resets
+            .oldest_through(through.min(state.oldest_pages()), RESETS_AT_ONCE)
     };
     if resets.is_empty() {
         return Ok(false);

@@ -11,7 +11,8 @@
 //! 4. Delete superseded versions and what the resets hide, then the resets themselves.
 //!
 //! Readers may hold positions below the target. For each of these, step 1 also writes an image, step 2 writes the
-//! metadata that is visible there, and step 4 keeps what is visible there.
+//! metadata that is visible there, and step 4 keeps what is visible there. For a replica below the target, step 3 saves the
+//! index in a file, and step 4 is put off ([`past`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use types::{BLOCK_SIZE, Lsn, PageKey};
 use uuid::Uuid;
 
 use super::cleanup::{self, Leftovers};
+use super::past;
 use crate::derived::engine::{BackgroundWork, Counters, Engine};
 use crate::derived::error::DerivedError;
 use crate::derived::pages::build_page::{Scratch, build};
@@ -67,7 +69,7 @@ pub fn run(engine: &Arc<Engine>) {
         let applied = engine.state.read().applied;
         let is_out_of_turn = quiet_for >= engine.settings.idle_before_round || is_wanted(engine, applied);
         match due_target(engine, quiet_for, size) {
-            None => match leftovers.delete_some(engine) {
+            None => match clean_up(engine, &mut leftovers) {
                 Ok(true) => {}
                 Ok(false) => wait_for_work(engine),
                 Err(error) => {
@@ -95,6 +97,14 @@ pub fn run(engine: &Arc<Engine>) {
             },
         }
     }
+}
+
+/// Deletes some of what readers at old positions have given up since the last round. Returns whether there may be more.
+fn clean_up(engine: &Engine, leftovers: &mut Leftovers) -> Result<bool, DerivedError> {
+    past::expire(engine)?;
+    let applied = engine.state.read().applied;
+    cleanup::delete_hidden(engine, applied)?;
+    leftovers.delete_some(engine)
 }
 
 /// The share of the settings' limits at which a round is due.
@@ -296,9 +306,18 @@ fn round(engine: &Arc<Engine>, target: Mark, activity: &Activity) -> Result<(), 
     let superseded = threads.run(&pending.portions, may_help, work)?;
     pause_for_attach(engine);
     let metas = persist(engine, &target)?;
+    let mut superseded: Vec<VersionKey> = superseded.into_iter().flatten().collect();
+    let keys = pending
+        .portions
+        .iter()
+        .flat_map(|portion| portion.keys.iter().copied());
+    let saved = past::save(engine, target.lsn, keys, &superseded);
+    if saved.is_some() {
+        superseded.clear();
+    }
     {
         let mut state = engine.state.write();
-        state.forget_through(target.lsn);
+        state.end_round(target.lsn, saved);
         engine.publish_indexed(&state);
         // This needs the resets, which are deleted below.
         let resets = &state.resets;
@@ -308,8 +327,9 @@ fn round(engine: &Arc<Engine>, target: Mark, activity: &Activity) -> Result<(), 
     }
     Counters::add(&engine.counters.rounds, 1);
     tracing::debug!(through = %target.lsn, portions = pending.portions.len(), "persisted a round of pages");
-    cleanup::delete_superseded(engine, superseded.into_iter().flatten().collect())?;
+    cleanup::delete_superseded(engine, superseded)?;
     cleanup::delete_old_metadata(engine, &metas, target.lsn)?;
+    past::expire(engine)?;
     revoke_expensive_pins(engine);
     cleanup::delete_hidden(engine, target.lsn)?;
     // After a restart, deletions that were lost would be repeated only when their pages change again.
@@ -328,7 +348,7 @@ fn revoke_expensive_pins(engine: &Engine) {
     }
     // What was dropped after a pinned position must stay hidden, but cannot be deleted yet.
     let resets = state.resets.bytes();
-    if images > engine.settings.held_bytes || resets > engine.settings.index_bytes / 4 {
+    if images > engine.settings.held_bytes || resets > engine.settings.held_reset_bytes() {
         let revoked = state.pins.revoke_below(applied);
         tracing::warn!(
             revoked,
@@ -374,12 +394,14 @@ fn write_images(
     scratch: &mut Scratch,
     after_step: &mut impl FnMut(),
 ) -> Result<Vec<VersionKey>, DerivedError> {
-    let (plan, held, held_plans, view) = {
+    let (plan, held, held_plans, in_past, view) = {
         let state = engine.state.read();
         let held = state.pins.positions();
         let held_plans = plans_of_held(&state, &held, &portion.keys, target);
         let plan = state.plan_portion(pending, portion, target);
-        (plan, held, held_plans, engine.store.view())
+        // A past round deletes the versions that its own images have replaced.
+        let in_past = state.oldest_pages() + 1..=state.applied;
+        (plan, held, held_plans, in_past, engine.store.view())
     };
     let mut superseded = Vec::new();
     let mut batch = StoreBatch::default();
@@ -440,7 +462,7 @@ fn write_images(
                 // Count each kept version once. In the next round, another version is between it and the newest one.
                 let is_news = until == version || for_held.contains(&(*page, *lsn));
                 Counters::add(&engine.counters.images_held, u64::from(is_news));
-            } else {
+            } else if !in_past.contains(&until) {
                 superseded.push(VersionKey {
                     key: key.to_vec(),
                     lsn: *lsn,

@@ -102,11 +102,12 @@ fn copy(
     put_applied(&mut last, &behind);
     engine.store.commit(last)?;
     engine.store.flush(Space::Meta)?;
+    let saved = super::past::save(engine, behind.lsn, std::iter::empty(), &[]);
     let mut state = engine.state.write();
     state.indexed = behind.lsn;
     let lsn = behind.lsn;
     state.marks.push(behind, None);
-    state.forget_through(lsn);
+    state.end_round(lsn, saved);
     engine.publish_indexed(&state);
     Ok(())
 }

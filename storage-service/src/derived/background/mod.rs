@@ -4,6 +4,7 @@ pub mod cleanup;
 pub mod coalesce;
 pub mod copy_database;
 pub mod ingest;
+mod past;
 mod thread;
 
 pub use thread::{lower_priority, spawn};

@@ -86,7 +86,19 @@ fn plan(engine: &Engine, keys: &[PageKey], at: Lsn) -> Result<(Plan, Box<dyn Sto
     if at > state.indexed {
         return Err(engine.not_indexed(at, state.indexed));
     }
-    Ok((state.plan(keys, at), engine.store.view()))
+    let view = engine.store.view();
+    let Some((mut plan, round)) = state.plan_in_past(keys, at) else {
+        return Ok((state.plan(keys, at), view));
+    };
+    drop(state);
+    round
+        .file
+        .add_records(&mut plan)
+        .map_err(|error| DerivedError::Log {
+            at,
+            problem: error.to_string(),
+        })?;
+    Ok((plan, view))
 }
 
 fn finish(engine: &Engine, key: PageKey, page: StoredPage) -> ReadPage {

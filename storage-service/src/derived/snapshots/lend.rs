@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -149,8 +150,14 @@ impl Derived {
         remove_oldest(&mut self.lent.kept.lock(), |snapshot| snapshot.listing.id == id);
     }
 
-    /// Removes the snapshots that have expired, and those whose room the log needs. Called periodically.
+    /// Removes the snapshots that have expired, and those whose room the log needs. Under pressure, what is kept for lagging
+    /// replicas goes too. Called periodically.
     pub fn expire_snapshots(&self, pressure: DiskPressure) {
+        if let Ok(engine) = self.engine() {
+            engine
+                .is_disk_short
+                .store(pressure != DiskPressure::Low, Ordering::Relaxed);
+        }
         let Some(mut kept) = self.lent.kept.try_lock() else {
             return;
         };

@@ -9,6 +9,7 @@ pub mod index;
 pub mod marks;
 pub mod meta_key;
 pub mod overlay;
+pub mod past_round;
 pub mod pins;
 pub mod record_changes;
 pub mod redo_threads;
@@ -16,7 +17,8 @@ pub mod replicas;
 pub mod resets;
 pub mod slru_range;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use types::{ClusterFacts, Lsn, PageKey, RelFork};
@@ -25,6 +27,7 @@ use self::index::{IndexEntry, PageIndex, Pending, Portion};
 use self::marks::{Contexts, Mark, Marks};
 use self::meta_key::{MetaKey, MetaRange, MetaValue};
 use self::overlay::Overlay;
+use self::past_round::PastRound;
 use self::pins::Pins;
 use self::replicas::ReplicaPositions;
 use self::resets::Resets;
@@ -48,6 +51,10 @@ pub struct State {
     pub pins: Pins,
     /// Positions from which on replicas read. The persisted state waits for them while there is enough memory.
     pub replicas: ReplicaPositions,
+    /// The rounds that are kept for replicas below `applied`, oldest first.
+    pub past: VecDeque<Arc<PastRound>>,
+    /// The end of the last round that was not kept. Earlier rounds are useless, because it has deleted images that they need.
+    past_barrier: Lsn,
     /// Target of the current round of coalescing.
     pub round_target: Option<Lsn>,
 }
@@ -95,6 +102,8 @@ impl State {
             cuts: 0,
             pins: Pins::default(),
             replicas: ReplicaPositions::default(),
+            past: VecDeque::new(),
+            past_barrier: Lsn::INVALID,
             round_target: None,
         }
     }
@@ -107,6 +116,13 @@ impl State {
     /// Returns the lowest position that can be pinned for reads, apart from those that are pinned already.
     pub fn floor(&self) -> Lsn {
         self.round_target.unwrap_or(self.applied)
+    }
+
+    /// Returns the position from which on all pages can be read at every position.
+    pub fn oldest_pages(&self) -> Lsn {
+        self.past
+            .front()
+            .map_or(self.applied, |round| round.from.max(self.past_barrier))
     }
 
     /// Whether everything can be read at `at`, which must not be above `indexed`.
@@ -125,7 +141,7 @@ impl State {
             at <= self.indexed,
             "a page is requested above the indexed position"
         );
-        let mut plan = self.plan_pages(keys, at);
+        let mut plan = self.plan_pages(keys, at, self.is_kept(at));
         for (number, page) in (0..).zip(&plan.pages) {
             let records = self.index.records(&page.key, page.hidden_below..=at);
             let planned = |entry| PlannedRecord { page: number, entry };
@@ -136,10 +152,24 @@ impl State {
         plan
     }
 
+    /// If `at` is in a past round, returns that round, and a plan to which its records must be added.
+    pub fn plan_in_past(&self, keys: &[PageKey], at: Lsn) -> Option<(Plan, Arc<PastRound>)> {
+        if self.is_kept(at) || at < self.oldest_pages() {
+            return None;
+        }
+        let round = &self.past[self.past.partition_point(|round| round.to <= at)];
+        assert!(round.from <= at, "the past rounds have a gap at {at}");
+        let plan = Plan {
+            contexts: round.contexts.clone(),
+            ..self.plan_pages(keys, at, true)
+        };
+        Some((plan, Arc::clone(round)))
+    }
+
     /// Returns the plan for building a portion of a round up to `target`. None of its records may have been forgotten
     /// yet.
     pub fn plan_portion(&self, pending: &Pending, portion: &Portion, target: Lsn) -> Plan {
-        let mut plan = self.plan_pages(&portion.keys, target);
+        let mut plan = self.plan_pages(&portion.keys, target, self.is_kept(target));
         let records = self.index.portion_records(pending, portion);
         let planned = records.map(|(page, entry)| PlannedRecord { page, entry });
         plan.records.extend(
@@ -148,8 +178,7 @@ impl State {
         plan
     }
 
-    fn plan_pages(&self, keys: &[PageKey], at: Lsn) -> Plan {
-        let is_kept = self.is_kept(at);
+    fn plan_pages(&self, keys: &[PageKey], at: Lsn, is_kept: bool) -> Plan {
         let seen_at = if is_kept { at } else { self.applied };
         let page = |key: &PageKey| PlannedPage {
             key: *key,
@@ -216,8 +245,12 @@ impl State {
             .collect()
     }
 
-    /// Forgets what is persisted up to the mark at `target`.
-    pub fn forget_through(&mut self, target: Lsn) {
+    /// Forgets what is persisted up to the mark at `target`. Without `saved`, replicas below it lose their positions.
+    pub fn end_round(&mut self, target: Lsn, saved: Option<PastRound>) {
+        match saved {
+            Some(round) => self.past.push_back(Arc::new(round)),
+            None => self.past_barrier = target,
+        }
         self.applied = target;
         self.round_target = None;
         self.index.forget_through(target);
