@@ -132,6 +132,7 @@ pub struct Derived {
     lent: snapshots::LentSnapshots,
     copy: Arc<Mutex<CopyProgress>>,
     scrub: Mutex<ScrubProgress>,
+    pub(crate) tasks: crate::tasks::Tasks,
 }
 
 /// A store that exists, or should exist, but serves no pages.
@@ -217,6 +218,7 @@ impl Derived {
             is_shut_down: watch::Sender::new(false),
             lent: snapshots::LentSnapshots::open(root),
             copy: Arc::default(),
+            tasks: crate::tasks::Tasks::default(),
             scrub: Mutex::new(ScrubProgress::load(root)),
         };
         if let Err(error) = derived.open_current() {

@@ -221,7 +221,9 @@ impl Derived {
             .next
             .clone()
             .unwrap_or_else(|| progress.begin(engine, log_begin));
-        match progress.read(engine, place, log_begin) {
+        let read = progress.read(engine, place, log_begin);
+        self.tasks.note("scrubbing", &read);
+        match read {
             Ok(next) => progress.next = next,
             Err(DerivedError::Damaged(problem)) => {
                 tracing::error!(problem, "the scrub has found damage in the page store");

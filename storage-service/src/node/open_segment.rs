@@ -173,6 +173,7 @@ impl OpenSegment {
     /// Describes the background work that has panicked recently or keeps failing.
     pub fn failing_tasks(&self) -> Vec<String> {
         let mut failing = self.segment.tasks.failing();
+        failing.extend(self.derived.tasks.failing());
         failing.extend(
             self.derived
                 .failure()
