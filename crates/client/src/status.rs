@@ -52,6 +52,8 @@ pub struct SegmentStatus {
     pub warnings: Vec<String>,
     /// Background work of the segment or its node that has panicked recently or keeps failing.
     pub failing_tasks: Vec<String>,
+    /// The rest of the disk is for commands that free space.
+    pub is_low_on_space: bool,
     pub membership: Option<Membership>,
     pub facts: Option<ClusterFacts>,
     pub base: Option<Base>,
@@ -135,6 +137,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             is_left_behind: wire.is_left_behind,
             warnings: wire.warnings.clone(),
             failing_tasks: wire.failing_tasks.clone(),
+            is_low_on_space: wire.is_low_on_space,
             segment: SegmentId(uuid_from_wire(&wire.segment, "the segment")?),
             volume: match wire.volume.is_empty() {
                 true => None,

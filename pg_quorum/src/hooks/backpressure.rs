@@ -24,6 +24,7 @@ use std::time::Instant;
 
 use pgrx::{pg_guard, pg_sys};
 
+use crate::link::pacing::full_storage::{self, SpaceWait};
 use crate::link::pacing::{bulk_pace, log_limits};
 use crate::pg::session::{interrupts, locks, session_signal};
 use crate::pg::xlog::wal;
@@ -146,6 +147,13 @@ fn hold_back(shared: &SharedState, rest_end: Option<Instant>) {
         shared::add(&shared.counters.bulk_pieces, 1);
     }
     if has_written_much() {
+        if super::full_storage::is_refusable()
+            && full_storage::wait(shared, interrupts::is_pending) == SpaceWait::TimedOut
+        {
+            IS_HELD.store(false, Ordering::Relaxed);
+            pass_check();
+            full_storage::refuse();
+        }
         log_limits::wait_at_interrupt(shared, goes_on_without_quorum());
         if !interrupts::is_pending() {
             pass_check();

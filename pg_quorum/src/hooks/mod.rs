@@ -11,6 +11,7 @@ mod databases;
 mod death_signal;
 mod files;
 mod full_disk;
+mod full_storage;
 mod libraries;
 mod masks;
 mod promotion;

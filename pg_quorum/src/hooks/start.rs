@@ -53,6 +53,7 @@ pub fn init() {
     }
     xact::register();
     utility::register();
+    super::full_storage::register();
     statements::register();
     admission::register();
     worker::register();

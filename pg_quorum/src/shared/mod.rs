@@ -84,6 +84,7 @@ pub struct SharedState {
     link: AtomicU32,
     give_up_commits: AtomicBool,
     quorum_lost: AtomicBool,
+    storage_full: AtomicBool,
     quorum_silent: AtomicBool,
     quorum_silent_since: AtomicU32,
     worker_sleep: AtomicU32,
@@ -335,6 +336,15 @@ impl SharedState {
     /// Whether fewer than four segments answer, or fewer than four make WAL durable.
     pub fn quorum_lost(&self) -> bool {
         self.quorum_lost.load(Ordering::Acquire)
+    }
+
+    /// Whether the nodes have space only for commands that free some.
+    pub fn is_storage_full(&self) -> bool {
+        self.storage_full.load(Ordering::Relaxed)
+    }
+
+    pub fn set_storage_full(&self, is_full: bool) {
+        self.storage_full.store(is_full, Ordering::Relaxed);
     }
 
     pub fn set_quorum_lost(&self, is_lost: bool) {

@@ -48,6 +48,8 @@ pub struct Engine {
     pub is_copying_database: AtomicBool,
     /// Whether the index takes more than [`DerivedSettings::ample_index_bytes`]. Can be read without the state's lock.
     pub is_memory_short: AtomicBool,
+    /// The number of pages in the index. Can be read without the state's lock.
+    pub indexed_pages: AtomicU64,
     /// Whether the disk has no space for what only lagging replicas need.
     pub is_disk_short: AtomicBool,
     /// The directory for the files of past rounds.
@@ -143,6 +145,7 @@ impl Engine {
         super::remove_directory(&past_directory);
         Ok(Engine {
             past_directory,
+            indexed_pages: AtomicU64::new(0),
             is_disk_short: AtomicBool::new(false),
             unbuildable: UnbuildablePages::new(settings.clock.clone()),
             base,
@@ -194,6 +197,8 @@ impl Engine {
 
     /// Publishes the progress of indexing after the index or its memory usage has changed.
     pub fn publish_indexed(&self, state: &State) {
+        self.indexed_pages
+            .store(state.index.len() as u64, Ordering::Relaxed);
         self.indexed.all.send_replace(state.indexed);
         let is_short = state.bytes() > self.settings.ample_index_bytes();
         if !self.is_memory_short.swap(is_short, Ordering::AcqRel) && is_short {

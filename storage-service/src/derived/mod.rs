@@ -19,6 +19,7 @@ mod record_log;
 mod scrub;
 mod settings;
 mod snapshots;
+mod space;
 mod state;
 pub mod store;
 mod wakeups;
@@ -51,6 +52,7 @@ pub use snapshots::{
     CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, OpenSnapshot, SNAPSHOT_FORMATS,
     Snapshot, SnapshotListing,
 };
+pub(crate) use space::SpaceCheck;
 pub use state::redo_threads::RedoThreads;
 
 use content::import::Import;

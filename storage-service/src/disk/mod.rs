@@ -67,14 +67,23 @@ impl Room {
             .min(self.total_bytes / 4)
     }
 
+    /// Whether ordinary writes must stop, because less than the reserve and the headroom would be free after `pending_bytes`.
+    /// The headroom is for the log of commands that free space, for starts of servers, and for compactions.
+    pub fn is_low(&self, pending_bytes: u64) -> bool {
+        let headroom = (self.total_bytes / 20)
+            .clamp(32 << 20, 1 << 30)
+            .min(self.total_bytes / 8);
+        self.free_bytes.saturating_sub(pending_bytes) < self.reserve_bytes() + headroom
+    }
+
     /// Whether the log should be trimmed soon.
     pub fn is_nearly_full(&self) -> bool {
         self.free_bytes < (self.total_bytes / 5).min(2 << 30)
     }
 
-    /// Whether the last tenth of the disk is in use. No log may be kept there for a member that is away.
+    /// Whether the last tenth of the disk, or the headroom of a small one, is in use. No log may be kept there for a member that is away.
     pub fn is_short(&self) -> bool {
-        self.free_bytes < self.total_bytes / 10
+        self.free_bytes < self.total_bytes / 10 || self.is_low(0)
     }
 }
 

@@ -46,7 +46,24 @@ impl HotLog {
     ///
     /// # Errors
     /// A file cannot be removed. It stays in the log, with those after it, until a later trim.
-    pub fn trim(&self, mut needs: Needs) -> io::Result<usize> {
+    pub fn trim(&self, needs: Needs) -> io::Result<usize> {
+        self.trim_within(needs, |limits| limits)
+    }
+
+    /// Like [`HotLog::trim`], but the bytes that are to be kept go too, unless a member or a slot needs them.
+    ///
+    /// # Errors
+    /// As for [`HotLog::trim`].
+    pub fn trim_tightly(&self, mut needs: Needs) -> io::Result<usize> {
+        needs.members = needs.members.min(needs.slots);
+        self.trim_within(needs, |limits| Limits {
+            unneeded_bytes: 0,
+            for_members_bytes: limits.for_members_bytes.max(limits.unneeded_bytes),
+            ..limits
+        })
+    }
+
+    fn trim_within(&self, mut needs: Needs, adjust: fn(Limits) -> Limits) -> io::Result<usize> {
         let mut holds = self.holds.lock();
         holds.retain(|hold| hold.strong_count() > 0);
         needs.own = holds
@@ -56,7 +73,7 @@ impl HotLog {
         if self.disk_pressure() != DiskPressure::Low {
             self.drop_recycled()?;
         }
-        let limits = self.limits();
+        let limits = adjust(self.limits());
         let mut removed = {
             let mut contents = self.contents.write();
             let file_of = |lsn| {

@@ -106,7 +106,12 @@ const NODE_COUNTERS: [NodeFigure; 3] = [
     ),
 ];
 
-const GAUGES: [Figure; 21] = [
+const GAUGES: [Figure; 22] = [
+    (
+        "low_on_space",
+        "1 if the disk has space only for commands that free some",
+        |it| u64::from(it.open.derived.is_low_on_space()),
+    ),
     (
         "tasks_failing",
         "Background tasks that have panicked recently or keep failing",

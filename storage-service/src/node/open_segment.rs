@@ -63,6 +63,10 @@ impl DerivedState for Derived {
         Derived::expire_snapshots(self, pressure);
     }
 
+    fn is_low_on_space(&self) -> bool {
+        Derived::is_low_on_space(self)
+    }
+
     fn hurry(&self) {
         self.request_coalescing();
     }

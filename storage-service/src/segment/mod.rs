@@ -62,6 +62,10 @@ pub trait DerivedState: Send + Sync + 'static {
     fn upkeep(&self);
     /// Called when the disk is nearly full, so that less of the log is needed soon.
     fn hurry(&self) {}
+    /// Whether the writer is asked to stop ordinary writes.
+    fn is_low_on_space(&self) -> bool {
+        false
+    }
     /// Removes the snapshots that have expired, and those whose room the log needs.
     fn expire_snapshots(&self, _pressure: DiskPressure) {}
     /// Durably discards all pages, because they do not belong to the log that comes next.

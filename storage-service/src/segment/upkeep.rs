@@ -78,14 +78,19 @@ impl Segment {
             slots: self.needed_by_slots(),
             members: self.needed_by_archive().min(self.needed_by_members()), // last: see `offer_log`
         };
+        let is_low = derived.is_low_on_space();
         // A damaged segment's successor can keep the pages only if they reach the log that the peers offer.
-        if self.log.should_be_shorter(needs.own) || self.is_damaged() {
+        if is_low || self.log.should_be_shorter(needs.own) || self.is_damaged() {
             derived.hurry();
         }
         let node = &self.settings.node;
         let before = self.members_left_behind();
         let begin = self.log.begin();
-        let trimmed = self.log.trim(needs);
+        let trimmed = if is_low {
+            self.log.trim_tightly(needs)
+        } else {
+            self.log.trim(needs)
+        };
         self.tasks.note("trimming the log", &trimmed);
         match trimmed {
             Ok(0) => {}

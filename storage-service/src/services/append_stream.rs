@@ -54,6 +54,7 @@ pub struct AppendStream {
     /// Whether a gap was reported and the writer has not gone back yet.
     in_gap: bool,
     began: Instant,
+    space: crate::derived::SpaceCheck,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -89,6 +90,7 @@ impl AppendStream {
             partial: None,
             in_gap: false,
             began: Instant::now(),
+            space: crate::derived::SpaceCheck::default(),
             _permit: permit,
         })
     }
@@ -258,6 +260,7 @@ impl AppendStream {
             promised: ack.promised.is_some().then(|| ack.promised.into()),
             started: ack.started.is_some().then(|| ack.started.into()),
             gap: false,
+            is_low_on_space: self.space.is_low(&self.open.derived, ack.scl),
             refused: None,
             failure: None,
             indexed_lsn: self.told_indexed.0,

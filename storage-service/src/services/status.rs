@@ -77,7 +77,9 @@ fn open_status(open: &OpenSegment) -> v1::SegmentStatus {
     let OpenSegment { segment, derived, .. } = open;
     let stats = derived.stats();
     let log = segment.log();
-    let trouble = segment.left_behind().or_else(|| stats.trouble());
+    let is_low_on_space = derived.is_low_on_space();
+    let low = || is_low_on_space.then(|| "its disk has space only for commands that free some".to_owned());
+    let trouble = segment.left_behind().or_else(|| stats.trouble()).or_else(low);
     let status = segment.with_machine(|machine| v1::SegmentStatus {
         message: machine
             .trouble()
@@ -95,6 +97,7 @@ fn open_status(open: &OpenSegment) -> v1::SegmentStatus {
             .filter_map(|server| server.report.release_warning())
             .collect(),
         failing_tasks: open.failing_tasks(),
+        is_low_on_space,
         indexed_lsn: stats.indexed.0,
         applied_lsn: stats.applied.0,
         floor_lsn: stats.floor.0,

@@ -3,11 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use deployment::ShutdownMode;
+use deployment::{ShutdownMode, capture};
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::disk::LoopDisk;
 use pg_quorum_tests::ledger::Ledger;
-use pg_quorum_tests::{sql, wait_for};
+use pg_quorum_tests::{is_full, sql, wait_for};
+use postgres::Client;
+use postgres::error::SqlState;
 
 const DISK_MEGABYTES: u64 = 384;
 
@@ -90,5 +92,80 @@ fn nodes_write_more_log_than_their_disks_hold_while_one_of_them_is_dead() {
     assert_eq!(rows, (megabytes / 8 + 1).to_string());
     drop(client);
     cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    stop_nodes(&mut cluster);
+}
+
+/// One table fills the disks of all nodes.
+#[test]
+fn what_frees_space_gets_through_on_full_nodes_and_the_space_comes_back() {
+    let (mut cluster, disks) = start_on_small_disks("no-way-out", Plan::default());
+    let mut client = cluster.connect();
+    let load = |table, megabytes| {
+        format!("INSERT INTO {table} SELECT gen_random_bytes(1000) FROM generate_series(1, {megabytes}000)")
+    };
+    for statement in [
+        "CREATE EXTENSION pgcrypto; CREATE TABLE big (a bytea); CREATE TABLE kept (a bytea); CREATE TABLE small AS SELECT 1",
+        "CREATE EXTENSION pg_quorum",
+        "CREATE DATABASE other",
+        "SELECT pg_create_physical_replication_slot('slot', true)",
+        &load("kept", 5),
+    ] {
+        sql::execute(&mut client, statement);
+    }
+    disks.iter().for_each(|disk| disk.fill(120 << 20));
+    let assert_is_refused = |client: &mut Client, statement: &str| {
+        let error = client.batch_execute(statement).expect_err(statement);
+        assert_eq!(
+            error.code(),
+            Some(&SqlState::DISK_FULL),
+            "{}",
+            sql::message(&error)
+        );
+    };
+    sql::execute(&mut client, "SET statement_timeout = '90s'");
+    assert_is_refused(&mut client, &load("big", 200));
+
+    cluster.server.kill_everything().expect("kill the server");
+    cluster.start_server();
+    let mut client = cluster.connect();
+    assert_eq!(sql::value(&mut client, "SELECT count(*) FROM kept"), "5000");
+    let before: Vec<_> = disks.iter().map(LoopDisk::free_bytes).collect();
+    if is_full() {
+        assert_is_refused(&mut client, "TRUNCATE small; INSERT INTO small VALUES (2)");
+        assert_is_refused(&mut client, "CREATE TABLE refused ()");
+    }
+    for statement in [
+        "SELECT pg_drop_replication_slot('slot')",
+        "TRUNCATE small",
+        "DROP DATABASE other",
+        "DROP TABLE big",
+    ] {
+        sql::execute(&mut client, statement);
+    }
+    wait_for("the space is back", Duration::from_secs(60), || {
+        disks
+            .iter()
+            .zip(&before)
+            .all(|(disk, before)| disk.free_bytes() > before + (10 << 20))
+    });
+    sql::execute(&mut client, &load("kept", 1));
+
+    // Deleting a volume needs no space at all.
+    let volume = sql::value(&mut client, "SELECT volume FROM quorum.volume");
+    drop(client);
+    cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    for disk in &disks {
+        disk.free();
+        disk.fill(0);
+    }
+    capture(
+        cluster
+            .quorumctl()
+            .args(["--volume", &volume, "volume", "delete", "--yes"]),
+    )
+    .expect("delete the volume");
+    wait_for("the volume's space is back", Duration::from_secs(60), || {
+        disks.iter().all(|disk| disk.free_bytes() > 10 << 20)
+    });
     stop_nodes(&mut cluster);
 }

@@ -93,6 +93,8 @@ pub(super) struct Lane {
     pub scl: Lsn,
     /// The LSN up to which the segment can serve pages, as last reported.
     pub indexed: Lsn,
+    /// Whether the segment has asked for an end of ordinary writes.
+    pub is_low_on_space: bool,
     /// The highest version of this epoch's memberships that the segment has confirmed as persisted.
     pub membership_version: u64,
     /// The later epoch that the segment has promised.
@@ -130,6 +132,7 @@ impl Lane {
             sent: Lsn::INVALID,
             scl: Lsn::INVALID,
             indexed: Lsn::INVALID,
+            is_low_on_space: false,
             membership_version: 0,
             fenced: None,
             told_vdl: Lsn::INVALID,

@@ -250,6 +250,19 @@ impl Appender {
             .unwrap_or(Lsn::INVALID)
     }
 
+    /// Whether there is a write quorum only with segments that are low on space.
+    pub fn is_low_on_space(&self) -> bool {
+        let members = self.shared.members.borrow();
+        let now = Instant::now();
+        let streams = |segment| members.lane(segment).condition(now).0 == LaneState::Streaming;
+        let is_low = |segment| members.lane(segment).is_low_on_space;
+        members.links.iter().any(|link| is_low(link.segment()))
+            && members.quorum.is_write_quorum(streams)
+            && !members
+                .quorum
+                .is_write_quorum(|segment| streams(segment) && !is_low(segment))
+    }
+
     /// Sets the lowest read point in use. Storage keeps what is needed to read at it. It never goes down.
     pub fn set_pgmrpl(&self, oldest_read_point: Lsn) {
         let mut marks = self.shared.watermarks.lock();

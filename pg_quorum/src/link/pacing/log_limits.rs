@@ -22,6 +22,7 @@ const INTERRUPT_PERIOD: Duration = Duration::from_millis(500);
 /// Whether sessions that write a lot have to wait.
 pub fn is_exceeded(shared: &SharedState) -> bool {
     wal::inserted_end().bytes_since(shared.vdl()) > shared.wal_allowance()
+        || shared.is_storage_full()
         || shared.unindexed_bytes() > settings::backpressure_unindexed_bytes()
 }
 
@@ -49,6 +50,7 @@ pub fn wait_at_interrupt(shared: &SharedState, goes_on_without_quorum: bool) {
 
 /// Before a statement that writes. Raises an ERROR when the statement is cancelled.
 pub fn wait_before_statement(shared: &SharedState) {
+    super::full_storage::admit_write(shared);
     let inserted = wal::inserted_end();
     let needed = Lsn(inserted.0.saturating_sub(settings::max_unshipped_bytes()));
     if shared.vdl().is_valid() && shared.vdl() < needed {

@@ -3,6 +3,7 @@
 pub mod backpressure;
 pub mod bulk_pace;
 pub(super) mod commit_delay;
+pub mod full_storage;
 mod lateness;
 pub mod log_limits;
 pub mod promptness;

@@ -204,6 +204,7 @@ impl Worker {
             worker::reload_configuration_if_asked();
             self.take_durability();
             self.state.publish_indexed(self.appender.indexed());
+            self.state.set_storage_full(self.appender.is_low_on_space());
             let is_news = self.note_writes();
             let has_shipped = !self.is_gathering() && self.ship_written(is_news)?;
             if let Some(fenced) = self.take_renewal()? {

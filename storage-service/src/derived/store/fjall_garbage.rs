@@ -67,11 +67,11 @@ impl Collector {
         &mut self,
         store: &FjallStore,
         pages: &Keyspace,
-        room: impl FnOnce() -> Option<Room>,
+        room: Option<Room>,
     ) -> Result<bool, StoreError> {
         let before = Usage::of(pages);
         self.stuck_bytes = self.stuck_bytes.min(before.stale_bytes);
-        if !self.is_due(&before) || room().is_some_and(|room| !self.fits(pages, &before, room)) {
+        if !self.is_due(&before, room) || room.is_some_and(|room| !self.fits(pages, &before, room)) {
             if before.obsolete_bytes >= self.least_bytes {
                 remove_obsolete(store)?;
             }
@@ -107,11 +107,18 @@ impl Collector {
         !self.lacks_room
     }
 
-    fn is_due(&self, usage: &Usage) -> bool {
+    fn is_due(&self, usage: &Usage, room: Option<Room>) -> bool {
+        let small_share = usage.listed_bytes / 32;
+        // The less space there is, the less garbage is worth a compaction.
+        let tolerated = match room {
+            Some(room) if room.is_low(room.reserve_bytes()) => 0,
+            Some(room) if room.is_short() => small_share,
+            _ => usage.listed_bytes / GARBAGE_ONE_IN,
+        };
         let garbage = usage.stale_bytes + usage.deleted_bytes;
         // Rewriting a shared file frees nothing, and takes room for the copy.
-        garbage.min(usage.unshared_bytes) > usage.listed_bytes / GARBAGE_ONE_IN
-            && garbage >= self.stuck_bytes + self.least_bytes.max(usage.listed_bytes / 32)
+        garbage.min(usage.unshared_bytes) > tolerated
+            && garbage >= self.stuck_bytes + self.least_bytes.max(small_share.min(tolerated))
             && Instant::now() >= self.not_before
     }
 }

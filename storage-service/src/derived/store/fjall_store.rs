@@ -391,7 +391,7 @@ impl PageStore for FjallStore {
     }
 
     fn reclaim_space(&self) -> Result<bool, StoreError> {
-        let room = || RealDisk.room(&self.directory);
+        let room = RealDisk.room(&self.directory);
         self.collector.lock().step(self, &self.pages, room)
     }
 
@@ -507,7 +507,7 @@ mod tests {
         while store
             .collector
             .lock()
-            .step(store, &store.pages, || Some(room))
+            .step(store, &store.pages, Some(room))
             .unwrap()
         {}
         100 * store.disk_bytes() / STORED_BYTES
@@ -519,6 +519,14 @@ mod tests {
         let store = store_without(directory.path(), |page| *page < PAGES / 2);
         assert_eq!(percent_left(&store, RESERVE_BYTES / 2), 100);
         assert!((50..55).contains(&percent_left(&store, RESERVE_BYTES - 1)));
+    }
+
+    #[test]
+    fn the_space_of_a_small_table_comes_back_when_the_disk_needs_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store_without(directory.path(), |page| *page < PAGES / 10);
+        assert_eq!(percent_left(&store, 3 * RESERVE_BYTES), 100);
+        assert!((90..95).contains(&percent_left(&store, RESERVE_BYTES)));
     }
 
     #[test]
