@@ -218,3 +218,14 @@ BEGIN
   END LOOP;
 END
 $update$;
+
+CREATE FUNCTION quorum.orphans() RETURNS TABLE (kind text, tablespace oid, database oid, filenode oid, bytes bigint)
+  LANGUAGE c VOLATILE SET search_path = pg_catalog, pg_temp AS 'MODULE_PATHNAME', 'orphans_wrapper';
+COMMENT ON FUNCTION quorum.orphans() IS 'lists what crashes have left in the volume: relations of this database or shared ones, and whole databases';
+
+CREATE FUNCTION quorum.drop_orphans() RETURNS TABLE (kind text, tablespace oid, database oid, filenode oid, bytes bigint)
+  LANGUAGE c VOLATILE SET search_path = pg_catalog, pg_temp AS 'MODULE_PATHNAME', 'drop_orphans_wrapper';
+COMMENT ON FUNCTION quorum.drop_orphans() IS 'drops what orphans() lists from the volume, and returns it';
+
+REVOKE ALL ON FUNCTION quorum.orphans(), quorum.drop_orphans() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION quorum.orphans() TO pg_monitor;

@@ -1,5 +1,7 @@
 //! The functions of schema `quorum`, thin ones over shared memory. They get their names and columns in `sql/`.
 
+mod orphans;
+
 use std::time::{Duration, Instant};
 
 use pgrx::datum::Interval;

@@ -8,6 +8,7 @@ pub mod disks;
 pub mod free_space;
 #[allow(unsafe_code)] // calls `md.c`
 pub mod md_files;
+pub mod orphans;
 #[allow(unsafe_code)] // maps the presence table
 pub mod presence_file;
 #[allow(unsafe_code)] // opens and reads relations

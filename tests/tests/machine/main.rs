@@ -13,6 +13,7 @@ mod full_replica_disk;
 mod full_server_disk;
 mod lost_writes;
 mod node_disks;
+mod orphans;
 mod paused_replica;
 mod stops;
 mod writeback;

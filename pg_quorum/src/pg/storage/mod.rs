@@ -3,4 +3,5 @@
 pub mod buffers;
 pub mod left_buffers;
 pub mod md;
+pub mod owners;
 pub mod page;
