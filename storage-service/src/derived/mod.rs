@@ -50,7 +50,7 @@ pub use settings::DerivedSettings;
 pub(crate) use snapshots::remove_directory;
 pub use snapshots::{
     CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, OpenSnapshot, SNAPSHOT_FORMATS,
-    Snapshot, SnapshotListing,
+    Siblings, Snapshot, SnapshotListing,
 };
 pub(crate) use space::SpaceCheck;
 pub use state::redo_threads::RedoThreads;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use types::Lsn;
 
 use crate::clock::Clock;
+use crate::derived::Siblings;
 use crate::derived::state::redo_threads::RedoThreads;
 use crate::derived::store::{FjallSettings, StoreSettings};
 
@@ -47,6 +48,8 @@ pub struct DerivedSettings {
     pub redo_threads: RedoThreads,
     /// The clock for periodic tasks. A node puts its own here.
     pub clock: Clock,
+    /// The segments with which a copy of a peer's pages may share files. A node sets this.
+    pub siblings: Siblings,
     pub store: StoreSettings,
     /// Start positions of the records to skip if they cannot be indexed. Any other record that cannot be indexed stops
     /// the index.
@@ -116,6 +119,7 @@ impl Default for DerivedSettings {
             scrub_period: Duration::from_secs(7 * 24 * 3600),
             redo_threads: RedoThreads::default(),
             clock: Clock::default(),
+            siblings: Siblings::default(),
             store: StoreSettings::default(),
             skipped_records: BTreeSet::new(),
         }

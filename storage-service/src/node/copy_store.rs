@@ -41,6 +41,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// How long to wait for a donor that is gone, in addition to the time that copying its files again would take.
 const DONOR_PATIENCE: Duration = Duration::from_secs(2);
 const EXPECTED_BYTES_PER_SECOND: u64 = 200 << 20;
+/// How long to keep asking a first donor that refuses, if this node has other segments. Only copies from one donor share files.
+const FIRST_DONOR_PATIENCE: Duration = Duration::from_secs(5);
 
 type Chunks = FrameReader<tls::Connection>;
 
@@ -114,12 +116,17 @@ impl Receiver {
         {
             tracing::info!(%node, %error, "the copy that was already here cannot be used");
         }
+        let may_share = block_in_place(|| self.derived.settings().siblings.are_any());
+        let began = Instant::now();
         let mut pause = RETRY_PAUSE;
         while self.derived.damage().is_some() {
             let mut outcome = Ok(());
             for donor in self.donors() {
                 match self.copy_from(donor).await {
                     Ok(()) => return,
+                    Err(CopyError::Refused(_)) if may_share && began.elapsed() < FIRST_DONOR_PATIENCE => {
+                        break;
+                    }
                     Err(error) => {
                         tracing::info!(%node, %donor, %error, "this peer's pages cannot be copied now");
                         outcome = Err(error);

@@ -98,6 +98,7 @@ impl OpenSegment {
             &dir.join("derived"),
             DerivedSettings {
                 clock: clock.clone(),
+                siblings: config.derived.siblings.of(dir),
                 ..config.derived.clone()
             },
             log,

@@ -12,6 +12,7 @@ mod full_node_disks;
 mod full_replica_disk;
 mod full_server_disk;
 mod lost_writes;
+mod new_disk;
 mod node_disks;
 mod orphans;
 mod paused_replica;

@@ -8,12 +8,14 @@
 //! * `listing`: its files, as a peer learns of them
 //! * `lend`: snapshots that are kept while peers copy them
 //! * `receive`: the copy of a peer's snapshot, which becomes the page store
+//! * `share`: files that such a copy has in common with the node's other segments
 
 mod fork;
 mod lend;
 mod listing;
 mod make;
 mod receive;
+mod share;
 
 use std::path::Path;
 use std::{fs, io};
@@ -24,6 +26,7 @@ pub use lend::{LentSnapshot, MAX_SNAPSHOTS};
 pub use listing::{FORMATS as SNAPSHOT_FORMATS, ListedFile, SnapshotListing};
 pub use make::Snapshot;
 pub use receive::{CopyProgress, IncomingSnapshot};
+pub use share::Siblings;
 
 /// Removes a directory if it exists. A failure only costs space, so it is logged.
 pub(crate) fn remove_directory(directory: &Path) {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use types::{Base, Lsn, SegmentId};
 
-use super::{Snapshot, SnapshotListing, remove_directory};
+use super::{Siblings, Snapshot, SnapshotListing, remove_directory};
 use crate::derived::content::import::{
     COPY_PREFIX, io_error, make_directory, remove_replaced, replace_current, sync_directory,
 };
@@ -25,10 +25,10 @@ use crate::derived::engine::open_store;
 use crate::derived::{Derived, DerivedError};
 use crate::disk::{Disk, RealDisk, Room};
 
-const INCOMING: &str = "incoming";
+pub(super) const INCOMING: &str = "incoming";
 const LISTING: &str = "snapshot.json";
 const PART: &str = "part";
-const STORE: &str = "store";
+pub(super) const STORE: &str = "store";
 
 /// The progress of the copy of a peer's snapshot. Both numbers are 0 if there is no copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -42,6 +42,7 @@ pub struct IncomingSnapshot {
     pub donor: SegmentId,
     listing: SnapshotListing,
     directory: PathBuf,
+    siblings: Siblings,
     whole_files: usize,
     part: Option<Part>,
     progress: Arc<Mutex<CopyProgress>>,
@@ -117,7 +118,8 @@ impl IncomingSnapshot {
             Some(expected) if expected != part.crc32c => return Err(wrong("checksum")),
             Some(_) => {
                 part.file.sync_all()?;
-                fs::rename(path, self.directory.join(STORE).join(&listed.path))?;
+                self.siblings
+                    .place(listed, &path, &self.directory.join(STORE).join(&listed.path))?;
                 self.whole_files += 1;
             }
         }
@@ -173,7 +175,8 @@ impl Derived {
     pub fn begin_copy(&self, donor: SegmentId, listing: SnapshotListing) -> io::Result<IncomingSnapshot> {
         let directory = self.root.join(INCOMING);
         self.abandon_copy();
-        check_room(&self.root, listing.bytes_before(usize::MAX))?;
+        listing.check()?;
+        check_room(&self.root, self.settings.siblings.unshared_bytes(&listing.files))?;
         fs::create_dir_all(&self.root)?;
         // This fails if files of another snapshot are left, which would pass for this one's.
         fs::create_dir(&directory)?;
@@ -215,6 +218,7 @@ impl Derived {
                 .count(),
             listing,
             directory,
+            siblings: self.settings.siblings.clone(),
             part: None,
             progress: Arc::clone(&self.copy),
         };

@@ -36,6 +36,12 @@ pub(super) fn link_store(from: &Path, keyspaces: &[&Keyspace], to: &Path) -> io:
     empty_journal(to)
 }
 
+/// Whether the file with this path in a store is never written again once it is complete.
+pub(crate) fn is_immutable(path: &Path) -> bool {
+    path.parent()
+        .is_some_and(|folder| folder.ends_with("tables") || folder.ends_with("blobs"))
+}
+
 fn link_catalog(from: &Path, to: &Path) -> io::Result<()> {
     let tables = fs::read_dir(from.join("tables"))?.map(|entry| Ok(entry?.path()));
     link_all(tables.collect::<io::Result<Vec<_>>>()?, &to.join("tables"))?;

@@ -16,6 +16,7 @@ use std::path::Path;
 use bytes::Bytes;
 use types::Lsn;
 
+pub(crate) use fjall_snapshot::is_immutable;
 pub(crate) use fjall_store::newer_store_format;
 pub use fjall_store::{FjallSettings, FjallStore};
 pub use memory_store::{MemoryStore, MemoryStores};
