@@ -145,7 +145,7 @@ impl Import {
         for item in items {
             self.add_item(item)?;
             if self.batch.bytes() >= BATCH_BYTES {
-                self.store.commit(std::mem::take(&mut self.batch))?;
+                self.store.commit_to_import(std::mem::take(&mut self.batch))?;
             }
         }
         Ok(())
@@ -287,7 +287,7 @@ impl Import {
         };
         self.put(&MetaKey::Volume(VolumeItem::Base), self.base.to_bytes().into());
         self.put(&MetaKey::Volume(VolumeItem::Applied), applied.to_bytes());
-        self.store.commit(self.batch)?;
+        self.store.commit_to_import(self.batch)?;
         self.store.flush(Space::Pages)?;
         self.store.flush(Space::Meta)?;
         let directory = self.root.join(&self.name);

@@ -25,7 +25,7 @@ use types::Lsn;
 
 use super::fjall_garbage::Collector;
 use super::fjall_snapshot::link_store;
-use super::fjall_writeback::Writeback;
+use super::fjall_writeback::{Writeback, sync_value_names};
 use super::{PageStore, Space, StoreBatch, StoreError, StoreView, Version, VersionKey};
 use crate::disk::{Disk, RealDisk};
 
@@ -271,6 +271,7 @@ impl FjallStore {
 
     /// Begins a new memtable if the present one has `least_bytes`. With `is_paused` or incremental writeback, this thread writes the old one
     /// out, like `AbstractTree::flush` (lsm-tree 3.1.10). Otherwise, or if an earlier one still waits, the engine's thread does.
+    /// That thread omits [`sync_value_names`], so only imports leave the work to it.
     fn rotate(
         &self,
         space: Space,
@@ -301,6 +302,7 @@ impl FjallStore {
             Ok(entry)
         });
         if let Some((tables, values)) = tree.flush_to_tables(entries).map_err(fjall::Error::from)? {
+            sync_value_names(keyspace.path()).map_err(fjall::Error::Io)?;
             let unused_below = self.unused_below();
             tree.register_tables(&tables, values.as_deref(), None, &[memtable.id()], unused_below)
                 .map_err(fjall::Error::from)?;
@@ -359,6 +361,10 @@ impl PageStore for FjallStore {
 
     fn commit(&self, batch: StoreBatch) -> Result<(), StoreError> {
         let _urgent = self.urgent_calls.read();
+        self.commit_batch(batch, Some(&|| false))
+    }
+
+    fn commit_to_import(&self, batch: StoreBatch) -> Result<(), StoreError> {
         self.commit_batch(batch, None)
     }
 
@@ -369,14 +375,10 @@ impl PageStore for FjallStore {
     fn flush(&self, space: Space) -> Result<(), StoreError> {
         let _urgent = self.urgent_calls.read();
         let keyspace = self.keyspace(space);
-        self.rotate(space, 0, None)?;
+        self.rotate(space, 0, Some(&|| false))?;
         self.wait_while(|| keyspace.sealed_memtable_count() > 0)?;
-        // The engine syncs each value file, but not its directory entry (lsm-tree 3.1.10, `BlobTree`).
-        let values = keyspace.path().join("blobs");
-        match fs::File::open(values).and_then(|directory| directory.sync_all()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(fjall::Error::Io(error).into()),
-            _ => Ok(()),
-        }
+        // For the files of an import, which the engine's thread has written.
+        Ok(sync_value_names(keyspace.path()).map_err(fjall::Error::Io)?)
     }
 
     fn snapshot(&self, directory: &Path) -> Result<Box<dyn StoreView>, StoreError> {

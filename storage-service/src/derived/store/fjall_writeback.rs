@@ -4,6 +4,7 @@
 //! to a log on that disk waits for all of them. With incremental writeback, an append waits for one piece at most.
 
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -21,7 +22,7 @@ const ENTRIES_PER_LOOK: u64 = 32;
 #[derive(Default)]
 pub(super) struct Writeback {
     /// Unknown until the engine has opened the keyspace.
-    directory: OnceLock<PathBuf>,
+    directory: Arc<OnceLock<PathBuf>>,
     is_incremental: Arc<AtomicBool>,
 }
 
@@ -43,6 +44,7 @@ impl Writeback {
         let files = |keyspace: &PathBuf| ["blobs", "tables"].map(|name| NewestFile::new(keyspace.join(name)));
         Output {
             files: self.directory.get().into_iter().flat_map(files).collect(),
+            keyspace: Arc::clone(&self.directory),
             entries: 0,
             is_incremental: Arc::clone(&self.is_incremental),
         }
@@ -62,6 +64,7 @@ impl Factory for Writeback {
 /// The files that a flush or a compaction is writing.
 pub(super) struct Output {
     files: Vec<NewestFile>,
+    keyspace: Arc<OnceLock<PathBuf>>,
     entries: u64,
     is_incremental: Arc<AtomicBool>,
 }
@@ -82,6 +85,24 @@ impl CompactionFilter for Output {
     fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
         self.on_entry();
         Ok(Verdict::Keep)
+    }
+
+    /// Called when a compaction has created all of its files, and before it writes the manifest. It cannot be failed from here.
+    fn finish(self: Box<Self>) {
+        if let Some(keyspace) = self.keyspace.get()
+            && let Err(error) = sync_value_names(keyspace)
+        {
+            tracing::error!(%error, "could not sync the names of the files in {}", keyspace.display());
+        }
+    }
+}
+
+/// Makes the names of a keyspace's value files durable, which must happen before a manifest lists them. The engine syncs only
+/// their content, and cannot open a store that lacks one (lsm-tree 3.1.10, `recover_blob_files`).
+pub(super) fn sync_value_names(keyspace: &Path) -> io::Result<()> {
+    match File::open(keyspace.join("blobs")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        directory => directory?.sync_all(),
     }
 }
 

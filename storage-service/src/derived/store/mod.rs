@@ -153,6 +153,14 @@ pub trait PageStore: Send + Sync + 'static {
         self.commit(batch)
     }
 
+    /// Like [`PageStore::commit`], and faster, for a store that is discarded if the machine stops before the next flush.
+    ///
+    /// # Errors
+    /// The engine failed.
+    fn commit_to_import(&self, batch: StoreBatch) -> Result<(), StoreError> {
+        self.commit(batch)
+    }
+
     /// Waits until everything that has been committed to the space is on disk.
     ///
     /// # Errors
