@@ -41,7 +41,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// How long to wait for a donor that is gone, in addition to the time that copying its files again would take.
 const DONOR_PATIENCE: Duration = Duration::from_secs(2);
 const EXPECTED_BYTES_PER_SECOND: u64 = 200 << 20;
-/// How long to keep asking a first donor that refuses, if this node has other segments. Only copies from one donor share files.
+/// How long to keep asking a donor that is not ready, if this node has other segments. Only copies from one donor share files.
 const FIRST_DONOR_PATIENCE: Duration = Duration::from_secs(5);
 
 type Chunks = FrameReader<tls::Connection>;
@@ -52,6 +52,9 @@ enum CopyError {
     /// Asking this donor for the same again is useless.
     #[error("{0}")]
     Refused(String),
+    /// The same, but it may soon make a new snapshot.
+    #[error("{0}")]
+    NotYet(String),
     #[error("{0}")]
     Interrupted(String),
     #[error(transparent)]
@@ -124,7 +127,7 @@ impl Receiver {
             for donor in self.donors() {
                 match self.copy_from(donor).await {
                     Ok(()) => return,
-                    Err(CopyError::Refused(_)) if may_share && began.elapsed() < FIRST_DONOR_PATIENCE => {
+                    Err(CopyError::NotYet(_)) if may_share && began.elapsed() < FIRST_DONOR_PATIENCE => {
                         break;
                     }
                     Err(error) => {
@@ -220,7 +223,9 @@ impl Receiver {
             }
             let worth = Duration::from_secs(incoming.whole_bytes() / EXPECTED_BYTES_PER_SECOND);
             let patience = DONOR_PATIENCE + worth.min(self.derived.settings().snapshot_expiry);
-            if matches!(error, CopyError::Refused(_)) || progressed_at.elapsed() > patience {
+            if matches!(error, CopyError::Refused(_) | CopyError::NotYet(_))
+                || progressed_at.elapsed() > patience
+            {
                 return Err(error);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -290,7 +295,10 @@ async fn next(chunks: &mut Chunks) -> Result<v1::SnapshotChunk, CopyError> {
     let chunk = timeout(PATIENCE, filled).await;
     let chunk = chunk.map_err(|_| CopyError::Interrupted("it makes no progress".to_owned()))??;
     match (&chunk.refused, &chunk.failure) {
-        (Some(refused), _) => Err(CopyError::Refused(refused.message.clone())),
+        (Some(refused), _) => Err(match refused.reason() {
+            v1::Refusal::NotStarted | v1::Refusal::OutOfRange => CopyError::NotYet(refused.message.clone()),
+            _ => CopyError::Refused(refused.message.clone()),
+        }),
         (_, Some(failure)) => Err(CopyError::Interrupted(failure.message.clone())),
         (None, None) => Ok(chunk),
     }

@@ -31,7 +31,7 @@ fn a_healed_node_shares_files_between_clones_as_its_peers_do() {
         kilobytes_of_pages(&cluster, node)
     });
     assert!(
-        (peer / 2..peer * 3 / 2).contains(&healed),
+        (peer / 2..peer * 6 / 5).contains(&healed),
         "{healed} kB against {peer} kB"
     );
 }
