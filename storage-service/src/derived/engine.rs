@@ -52,6 +52,8 @@ pub struct Engine {
     pub indexed_pages: AtomicU64,
     /// Whether the disk has no space for what only lagging replicas need.
     pub is_disk_short: AtomicBool,
+    /// The directory of the store.
+    pub directory: PathBuf,
     /// The directory for the files of past rounds.
     pub past_directory: PathBuf,
     /// When coalescing was last asked to pause for an attach.
@@ -144,6 +146,7 @@ impl Engine {
         let past_directory = directory.with_file_name("past");
         super::remove_directory(&past_directory);
         Ok(Engine {
+            directory: directory.to_owned(),
             past_directory,
             indexed_pages: AtomicU64::new(0),
             is_disk_short: AtomicBool::new(false),

@@ -68,10 +68,12 @@ impl Room {
     }
 
     /// Whether ordinary writes must stop, because less than the reserve and the headroom would be free after `pending_bytes`.
-    /// The headroom is for the log of commands that free space, for starts of servers, and for compactions.
+    /// The headroom is for the log of commands that free space, for starts of servers, and for compactions, which
+    /// rewrite all keys of a store.
     pub fn is_low(&self, pending_bytes: u64) -> bool {
         let headroom = (self.total_bytes / 20)
             .clamp(32 << 20, 1 << 30)
+            .max(self.total_bytes / 50)
             .min(self.total_bytes / 8);
         self.free_bytes.saturating_sub(pending_bytes) < self.reserve_bytes() + headroom
     }

@@ -184,7 +184,7 @@ proptest! {
         node.derived.keep_pages_readable(replica, node.end()).unwrap();
         let live = seen[seen.len() - 1].1.iter().filter(|page| **page != ReadPage::Zeros).count();
         wait_until("the old images are deleted", || {
-            node.derived.request_coalescing();
+            node.derived.request_coalescing(); // only to wake the thread
             images(&node) <= live + 1
         });
     }

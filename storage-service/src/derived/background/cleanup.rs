@@ -1,7 +1,7 @@
 //! Deletes versions that can no longer be read. An interruption does no harm: what remains is found again through the
 //! reset that hides it, or when its page changes next.
 
-use types::{DatabaseKey, ForkNumber, Lsn, PageKey, RelFileNode, RelFork, SlruKind};
+use types::{BLOCK_SIZE, DatabaseKey, ForkNumber, Lsn, PageKey, RelFileNode, RelFork, SlruKind};
 use wal::SlruTruncation;
 
 use crate::derived::engine::Engine;
@@ -9,6 +9,7 @@ use crate::derived::error::DerivedError;
 use crate::derived::state::meta_key::{MetaKey, MetaRange, after_prefix};
 use crate::derived::state::resets::{Dropped, ResetId};
 use crate::derived::store::{Space, StoreBatch, StoreView, VersionKey};
+use crate::disk::{Disk, RealDisk};
 
 /// Deletions in one commit.
 pub const DELETIONS_PER_BATCH: usize = 1000;
@@ -22,6 +23,8 @@ struct Deletions<'a> {
     engine: &'a Engine,
     batch: StoreBatch,
     number: usize,
+    /// The number of page images after which to stop, for callers that can.
+    images_left: u64,
 }
 
 impl<'a> Deletions<'a> {
@@ -30,6 +33,7 @@ impl<'a> Deletions<'a> {
             engine,
             batch: StoreBatch::default(),
             number: 0,
+            images_left: u64::MAX,
         }
     }
 
@@ -37,6 +41,7 @@ impl<'a> Deletions<'a> {
     fn delete(&mut self, space: Space, version: &VersionKey) -> Result<bool, DerivedError> {
         self.batch.delete(space, version);
         self.number += 1;
+        self.images_left = self.images_left.saturating_sub((space == Space::Pages).into());
         if self.number < DELETIONS_PER_BATCH {
             return Ok(false);
         }
@@ -183,6 +188,11 @@ fn delete_some_hidden(engine: &Engine, applied: Lsn) -> Result<bool, DerivedErro
     }
     let view = engine.store.view();
     let mut deletions = Deletions::new(engine);
+    // The files of a dropped table may hold other pages too. If all of them became garbage together, the copies of those pages
+    // might not fit on the disk, and nothing would be freed.
+    if let Some(room) = RealDisk.room(&engine.directory) {
+        deletions.images_left = room.free_bytes / 2 / BLOCK_SIZE as u64;
+    }
     let mut done: Vec<ResetId> = Vec::new();
     for (id, dropped) in &resets {
         if !delete_hidden_by(engine, &mut deletions, view.as_ref(), (*id, dropped))? {
@@ -206,7 +216,10 @@ fn delete_some_hidden(engine: &Engine, applied: Lsn) -> Result<bool, DerivedErro
         deletions.delete(Space::Meta, &VersionKey { key, lsn })?;
     }
     deletions.flush()?;
-    Ok(is_any_left)
+    drop(view);
+    let needs_space = deletions.images_left == 0;
+    while needs_space && !has_to_leave_off(engine) && engine.store.reclaim_space()? {}
+    Ok(is_any_left || needs_space)
 }
 
 /// Deletes what one reset hides. Returns false if it stopped before the end.
@@ -219,7 +232,10 @@ fn delete_hidden_by(
     for (space, range) in hidden_ranges(dropped) {
         for version in view.versions(space, &range.from, &range.to) {
             let version = version?;
-            if version.lsn < lsn && deletions.delete(space, &version)? && has_to_leave_off(engine) {
+            if version.lsn < lsn
+                && deletions.delete(space, &version)?
+                && (deletions.images_left == 0 || has_to_leave_off(engine))
+            {
                 return Ok(false);
             }
         }

@@ -108,17 +108,17 @@ impl Collector {
     }
 
     fn is_due(&self, usage: &Usage, room: Option<Room>) -> bool {
-        let small_share = usage.listed_bytes / 32;
-        // The less space there is, the less garbage is worth a compaction.
+        let usual = usage.listed_bytes / GARBAGE_ONE_IN;
+        // A compaction copies up to half as much as there is garbage, so it must begin while that still fits.
         let tolerated = match room {
             Some(room) if room.is_low(room.reserve_bytes()) => 0,
-            Some(room) if room.is_short() => small_share,
-            _ => usage.listed_bytes / GARBAGE_ONE_IN,
+            Some(room) => usual.min(room.free_bytes / 2),
+            None => usual,
         };
         let garbage = usage.stale_bytes + usage.deleted_bytes;
         // Rewriting a shared file frees nothing, and takes room for the copy.
         garbage.min(usage.unshared_bytes) > tolerated
-            && garbage >= self.stuck_bytes + self.least_bytes.max(small_share.min(tolerated))
+            && garbage >= self.stuck_bytes + self.least_bytes.max(tolerated.min(usage.listed_bytes / 32))
             && Instant::now() >= self.not_before
     }
 }
