@@ -7,7 +7,7 @@
 //! Lock order: `state` before the store's views. While `state` is locked, there is no waiting for the log or the disk,
 //! except to look up metadata.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -48,6 +48,14 @@ pub struct Engine {
     pub is_copying_database: AtomicBool,
     /// Whether the index takes more than [`DerivedSettings::ample_index_bytes`]. Can be read without the state's lock.
     pub is_memory_short: AtomicBool,
+    /// The number of pages in the index. Can be read without the state's lock.
+    pub indexed_pages: AtomicU64,
+    /// Whether the disk has no space for what only lagging replicas need.
+    pub is_disk_short: AtomicBool,
+    /// The directory of the store.
+    pub directory: PathBuf,
+    /// The directory for the files of past rounds.
+    pub past_directory: PathBuf,
     /// When coalescing was last asked to pause for an attach.
     pub attach_expected_at: Mutex<Option<Instant>>,
     pub counters: Counters,
@@ -135,7 +143,13 @@ impl Engine {
         let (base, state) = recover(store.view().as_ref())?;
         indexed.all.send_replace(state.indexed);
         indexed.with_room.send_replace(state.indexed);
+        let past_directory = directory.with_file_name("past");
+        super::remove_directory(&past_directory);
         Ok(Engine {
+            directory: directory.to_owned(),
+            past_directory,
+            indexed_pages: AtomicU64::new(0),
+            is_disk_short: AtomicBool::new(false),
             unbuildable: UnbuildablePages::new(settings.clock.clone()),
             base,
             settings,
@@ -186,6 +200,8 @@ impl Engine {
 
     /// Publishes the progress of indexing after the index or its memory usage has changed.
     pub fn publish_indexed(&self, state: &State) {
+        self.indexed_pages
+            .store(state.index.len() as u64, Ordering::Relaxed);
         self.indexed.all.send_replace(state.indexed);
         let is_short = state.bytes() > self.settings.ample_index_bytes();
         if !self.is_memory_short.swap(is_short, Ordering::AcqRel) && is_short {

@@ -19,6 +19,7 @@ mod record_log;
 mod scrub;
 mod settings;
 mod snapshots;
+mod space;
 mod state;
 pub mod store;
 mod wakeups;
@@ -49,13 +50,15 @@ pub use settings::DerivedSettings;
 pub(crate) use snapshots::remove_directory;
 pub use snapshots::{
     CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, OpenSnapshot, SNAPSHOT_FORMATS,
-    Snapshot, SnapshotListing,
+    Siblings, Snapshot, SnapshotListing,
 };
+pub(crate) use space::SpaceCheck;
 pub use state::redo_threads::RedoThreads;
 
 use content::import::Import;
 use engine::{BackgroundWork, Engine, IndexProgress};
 
+use state::replicas::Reads;
 use store::{Space, StoreError};
 
 /// Statistics of the derived state, for people.
@@ -131,6 +134,7 @@ pub struct Derived {
     lent: snapshots::LentSnapshots,
     copy: Arc<Mutex<CopyProgress>>,
     scrub: Mutex<ScrubProgress>,
+    pub(crate) tasks: crate::tasks::Tasks,
 }
 
 /// A store that exists, or should exist, but serves no pages.
@@ -216,6 +220,7 @@ impl Derived {
             is_shut_down: watch::Sender::new(false),
             lent: snapshots::LentSnapshots::open(root),
             copy: Arc::default(),
+            tasks: crate::tasks::Tasks::default(),
             scrub: Mutex::new(ScrubProgress::load(root)),
         };
         if let Err(error) = derived.open_current() {
@@ -273,6 +278,15 @@ impl Derived {
         let unusable = self.unusable.lock();
         let damaged = unusable.as_ref().filter(|unusable| unusable.is_damaged);
         damaged.map(|unusable| unusable.why.clone())
+    }
+
+    /// Returns the reason why indexing or coalescing stands still, or why an undamaged store cannot be opened.
+    pub fn failure(&self) -> Option<String> {
+        match self.engine() {
+            Ok(engine) => engine.stalled(),
+            Err(DerivedError::NoPages(why)) if self.damage().is_none() => Some(why),
+            Err(_) => None,
+        }
     }
 
     /// Reads the whole store if it fails repeatedly, and notes the first place that cannot be read. Blocks on disk I/O
@@ -586,14 +600,30 @@ impl Derived {
     /// # Errors
     /// `at` is below what is kept.
     pub fn keep_readable(&self, by: ComputeId, at: Lsn) -> Result<(), DerivedError> {
+        self.keep(by, at, Reads::Everything)
+    }
+
+    /// Like [`Derived::keep_readable`] for pages alone. They stay readable regardless of memory, up to
+    /// [`DerivedSettings::max_replica_lag_bytes`].
+    ///
+    /// # Errors
+    /// `at` is below what is kept.
+    pub fn keep_pages_readable(&self, by: ComputeId, at: Lsn) -> Result<(), DerivedError> {
+        self.keep(by, at, Reads::Pages)
+    }
+
+    fn keep(&self, by: ComputeId, at: Lsn, reads: Reads) -> Result<(), DerivedError> {
         let engine = self.engine()?;
         // A round determines its target under the same lock.
         let mut state = engine.state.write();
-        let floor = state.floor();
+        let floor = match reads {
+            Reads::Everything => state.floor(),
+            Reads::Pages => state.oldest_pages(),
+        };
         if at < floor {
             return Err(DerivedError::TooOld { asked: at, floor });
         }
-        state.replicas.keep(by, at, Instant::now());
+        state.replicas.keep(by, at, reads, Instant::now());
         Ok(())
     }
 

@@ -23,6 +23,7 @@ use crate::derived::{Derived, DerivedError, IncomingSnapshot, SnapshotListing};
 use crate::own_thread;
 use crate::segment::Segment;
 
+pub const TASK: &str = "replacing the page store";
 /// How often to check whether a copy is needed.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait before asking again. The pause doubles each time that all peers have failed.
@@ -40,6 +41,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// How long to wait for a donor that is gone, in addition to the time that copying its files again would take.
 const DONOR_PATIENCE: Duration = Duration::from_secs(2);
 const EXPECTED_BYTES_PER_SECOND: u64 = 200 << 20;
+/// How long to keep asking a donor that is not ready, if this node has other segments. Only copies from one donor share files.
+const FIRST_DONOR_PATIENCE: Duration = Duration::from_secs(5);
 
 type Chunks = FrameReader<tls::Connection>;
 
@@ -49,6 +52,9 @@ enum CopyError {
     /// Asking this donor for the same again is useless.
     #[error("{0}")]
     Refused(String),
+    /// The same, but it may soon make a new snapshot.
+    #[error("{0}")]
+    NotYet(String),
     #[error("{0}")]
     Interrupted(String),
     #[error(transparent)]
@@ -75,7 +81,7 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
             }
         };
         if let Err(error) = tokio::task::spawn_blocking(check).await {
-            tracing::error!("checking the page store has failed: {error}");
+            return crate::tasks::resume_panic(error);
         }
         let Some(why) = derived.damage() else {
             segment.clock().tick(INTERVAL).await;
@@ -89,6 +95,7 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
         }
         .replace_store()
         .await;
+        segment.tasks.note_success(TASK);
         copies += 1;
         tokio::time::sleep(pause_after_copy).await;
         pause_after_copy = (pause_after_copy * 2).min(MAX_PAUSE_AFTER_COPY);
@@ -112,16 +119,24 @@ impl Receiver {
         {
             tracing::info!(%node, %error, "the copy that was already here cannot be used");
         }
+        let may_share = block_in_place(|| self.derived.settings().siblings.are_any());
+        let began = Instant::now();
         let mut pause = RETRY_PAUSE;
         while self.derived.damage().is_some() {
+            let mut outcome = Ok(());
             for donor in self.donors() {
                 match self.copy_from(donor).await {
                     Ok(()) => return,
+                    Err(CopyError::NotYet(_)) if may_share && began.elapsed() < FIRST_DONOR_PATIENCE => {
+                        break;
+                    }
                     Err(error) => {
-                        tracing::info!(%node, %donor, %error, "this peer's pages cannot be copied now")
+                        tracing::info!(%node, %donor, %error, "this peer's pages cannot be copied now");
+                        outcome = Err(error);
                     }
                 }
             }
+            self.segment.tasks.note(TASK, &outcome);
             block_in_place(|| self.derived.abandon_copy());
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(MAX_RETRY_PAUSE);
@@ -208,7 +223,9 @@ impl Receiver {
             }
             let worth = Duration::from_secs(incoming.whole_bytes() / EXPECTED_BYTES_PER_SECOND);
             let patience = DONOR_PATIENCE + worth.min(self.derived.settings().snapshot_expiry);
-            if matches!(error, CopyError::Refused(_)) || progressed_at.elapsed() > patience {
+            if matches!(error, CopyError::Refused(_) | CopyError::NotYet(_))
+                || progressed_at.elapsed() > patience
+            {
                 return Err(error);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -278,7 +295,10 @@ async fn next(chunks: &mut Chunks) -> Result<v1::SnapshotChunk, CopyError> {
     let chunk = timeout(PATIENCE, filled).await;
     let chunk = chunk.map_err(|_| CopyError::Interrupted("it makes no progress".to_owned()))??;
     match (&chunk.refused, &chunk.failure) {
-        (Some(refused), _) => Err(CopyError::Refused(refused.message.clone())),
+        (Some(refused), _) => Err(match refused.reason() {
+            v1::Refusal::NotStarted | v1::Refusal::OutOfRange => CopyError::NotYet(refused.message.clone()),
+            _ => CopyError::Refused(refused.message.clone()),
+        }),
         (_, Some(failure)) => Err(CopyError::Interrupted(failure.message.clone())),
         (None, None) => Ok(chunk),
     }

@@ -134,12 +134,12 @@ impl Node {
         access: Arc<Access>,
         lock: DataDirLock,
     ) -> Node {
-        let sweeps = (
-            Arc::clone(&segments).sweep(),
-            Arc::clone(&segments).expire_archives(),
-        );
-        let sweeper = tokio::spawn(async {
-            tokio::join!(sweeps.0, sweeps.1);
+        let swept = Arc::clone(&segments);
+        let sweeper = segments.tasks.spawn("sweeping segments", move || {
+            let swept = Arc::clone(&swept);
+            async move {
+                tokio::join!(Arc::clone(&swept).sweep(), swept.expire_archives());
+            }
         });
         let observed = ObservedNode {
             segments,

@@ -40,7 +40,7 @@ impl Segment {
                 }
             };
             if let Err(error) = tokio::task::spawn_blocking(work).await {
-                tracing::error!(node = %self.settings.node, "upkeep has failed: {error}");
+                return crate::tasks::resume_panic(error);
             }
         }
     }
@@ -58,7 +58,9 @@ impl Segment {
             guarded.sequence += 1;
             (meta, guarded.sequence)
         };
-        if let Err(error) = self.meta.persist(&meta, sequence) {
+        let persisted = self.meta.persist(&meta, sequence);
+        self.tasks.note("refreshing the metadata", &persisted);
+        if let Err(error) = persisted {
             tracing::warn!(node = %self.settings.node, "the metadata could not be refreshed: {error}");
             self.state.lock().machine.refresh_failed();
         }
@@ -76,14 +78,21 @@ impl Segment {
             slots: self.needed_by_slots(),
             members: self.needed_by_archive().min(self.needed_by_members()), // last: see `offer_log`
         };
+        let is_low = derived.is_low_on_space();
         // A damaged segment's successor can keep the pages only if they reach the log that the peers offer.
-        if self.log.should_be_shorter(needs.own) || self.is_damaged() {
+        if is_low || self.log.should_be_shorter(needs.own) || self.is_damaged() {
             derived.hurry();
         }
         let node = &self.settings.node;
         let before = self.members_left_behind();
         let begin = self.log.begin();
-        match self.log.trim(needs) {
+        let trimmed = if is_low {
+            self.log.trim_tightly(needs)
+        } else {
+            self.log.trim(needs)
+        };
+        self.tasks.note("trimming the log", &trimmed);
+        match trimmed {
             Ok(0) => {}
             Ok(files) => tracing::debug!(%node, files, ?needs, "trimmed the log"),
             Err(error) => tracing::warn!(%node, "the log could not be trimmed: {error}"),

@@ -6,11 +6,15 @@
 
 mod campaign;
 mod disks;
+mod failing_tasks;
 mod frozen_nodes;
 mod full_node_disks;
 mod full_replica_disk;
 mod full_server_disk;
 mod lost_writes;
+mod new_disk;
 mod node_disks;
+mod orphans;
+mod paused_replica;
 mod stops;
 mod writeback;

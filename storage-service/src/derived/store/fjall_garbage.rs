@@ -67,11 +67,11 @@ impl Collector {
         &mut self,
         store: &FjallStore,
         pages: &Keyspace,
-        room: impl FnOnce() -> Option<Room>,
+        room: Option<Room>,
     ) -> Result<bool, StoreError> {
         let before = Usage::of(pages);
         self.stuck_bytes = self.stuck_bytes.min(before.stale_bytes);
-        if !self.is_due(&before) || room().is_some_and(|room| !self.fits(pages, &before, room)) {
+        if !self.is_due(&before, room) || room.is_some_and(|room| !self.fits(pages, &before, room)) {
             if before.obsolete_bytes >= self.least_bytes {
                 remove_obsolete(store)?;
             }
@@ -107,11 +107,18 @@ impl Collector {
         !self.lacks_room
     }
 
-    fn is_due(&self, usage: &Usage) -> bool {
+    fn is_due(&self, usage: &Usage, room: Option<Room>) -> bool {
+        let usual = usage.listed_bytes / GARBAGE_ONE_IN;
+        // A compaction copies up to half as much as there is garbage, so it must begin while that still fits.
+        let tolerated = match room {
+            Some(room) if room.is_low(room.reserve_bytes()) => 0,
+            Some(room) => usual.min(room.free_bytes / 2),
+            None => usual,
+        };
         let garbage = usage.stale_bytes + usage.deleted_bytes;
         // Rewriting a shared file frees nothing, and takes room for the copy.
-        garbage.min(usage.unshared_bytes) > usage.listed_bytes / GARBAGE_ONE_IN
-            && garbage >= self.stuck_bytes + self.least_bytes.max(usage.listed_bytes / 32)
+        garbage.min(usage.unshared_bytes) > tolerated
+            && garbage >= self.stuck_bytes + self.least_bytes.max(tolerated.min(usage.listed_bytes / 32))
             && Instant::now() >= self.not_before
     }
 }

@@ -16,6 +16,7 @@ use std::path::Path;
 use bytes::Bytes;
 use types::Lsn;
 
+pub(crate) use fjall_snapshot::is_immutable;
 pub(crate) use fjall_store::newer_store_format;
 pub use fjall_store::{FjallSettings, FjallStore};
 pub use memory_store::{MemoryStore, MemoryStores};
@@ -149,6 +150,14 @@ pub trait PageStore: Send + Sync + 'static {
     /// # Errors
     /// The engine failed.
     fn commit_with_pauses(&self, batch: StoreBatch, _is_paused: &dyn Fn() -> bool) -> Result<(), StoreError> {
+        self.commit(batch)
+    }
+
+    /// Like [`PageStore::commit`], and faster, for a store that is discarded if the machine stops before the next flush.
+    ///
+    /// # Errors
+    /// The engine failed.
+    fn commit_to_import(&self, batch: StoreBatch) -> Result<(), StoreError> {
         self.commit(batch)
     }
 
