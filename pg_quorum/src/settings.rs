@@ -51,7 +51,7 @@ const _: () = assert!(STANDBY_NAMES.len() > pg_sys::NAMEDATALEN as usize + 2);
 const STANDBY_ALIAS: &str = "pg_quorum";
 
 /// Forced for every process and after every reload, whatever the configuration files say.
-const HELD: [(&str, &str); 9] = [
+const HELD: [(&str, &str); 10] = [
     ("fsync", "on"),
     ("wal_sync_method", "fdatasync"),
     ("full_page_writes", "off"),
@@ -61,6 +61,8 @@ const HELD: [(&str, &str); 9] = [
     ("recovery_prefetch", "off"),
     // A replica that lags behind loses its position at the nodes.
     ("recovery_min_apply_delay", "0"),
+    // A volume has one timeline. Any other belongs to an export.
+    ("recovery_target_timeline", "current"),
     // A server changes its role by a crash restart.
     ("restart_after_crash", "on"),
 ];

@@ -11,7 +11,8 @@
 //!
 //! 1. A valid buffer has every change up to P ([`crate::shared::Replay`]). So has a page in a file, unless it is outdated or
 //!    a process held its chunk ([`crate::reads::replica_files`]). Such pages never count.
-//! 2. A replica sees only durable log. So the record that redo had begun is in the new epoch's log, and its pages count as
+//! 2. A replica replays only the volume's durable log ([`crate::link::log_check`]).
+//!    So the record that redo had begun is in the new epoch's log, and its pages count as
 //!    changed, however far redo has come with them. Hint bits reflect only durable commits.
 //! 3. A truncation, a drop or a copy of a database above P counts as a change, too, so a reused file has no old page.
 //! 4. Only main forks of logged relations are kept. A replica has no free space maps. Visibility maps are small, and change

@@ -22,6 +22,7 @@ mod sparse_copy;
 mod standby_replies;
 mod start;
 mod statements;
+mod stream_origin;
 mod subscriptions;
 mod upstream;
 mod utility;

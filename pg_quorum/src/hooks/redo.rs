@@ -23,6 +23,7 @@ use wal::{
 };
 
 use super::{databases, masks};
+use crate::link::log_check::{self, Fingerprint};
 use crate::local::presence_file::table;
 use crate::local::{cache_files, md_files};
 use crate::os::patch::Patch;
@@ -89,6 +90,15 @@ unsafe extern "C-unwind" fn begin(reader: *mut XLogReaderState) -> bool {
     let shared = shared::state();
     if !shared.is_replica() {
         return false;
+    }
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let fingerprint = Fingerprint {
+            start: Lsn((*reader).ReadRecPtr),
+            end: Lsn((*reader).EndRecPtr),
+            crc: (*(*reader).record).header.xl_crc,
+        };
+        log_check::check_record(shared, fingerprint, || redo::commit_age(reader).is_some());
     }
     // SAFETY: guaranteed by the caller.
     let Some(record) = (unsafe { redo::record(reader) }) else {

@@ -103,6 +103,7 @@ fn find() -> Result<Vec<Patch>, ElfError> {
     patches.extend(redo::find());
     patches.extend(upstream::find());
     patches.extend(standby_replies::find());
+    patches.extend(super::stream_origin::find());
     Ok(patches)
 }
 

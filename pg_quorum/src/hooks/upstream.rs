@@ -7,13 +7,15 @@
 use std::ffi::{CStr, CString, c_char};
 use std::sync::OnceLock;
 
-use pgrx::{pg_guard, pg_sys};
+use pgrx::{PgSqlErrorCode, pg_guard, pg_sys};
 
 use super::versions;
 use crate::os::patch::Patch;
+use crate::pg::xlog::libpq;
 use crate::{settings, shared};
 
 static ORIGINAL: OnceLock<pg_sys::walrcv_connect_fn> = OnceLock::new();
+static NEXT_LOG_HOOK: OnceLock<pg_sys::emit_log_hook_type> = OnceLock::new();
 
 /// Returns the patch for `walrcv_connect` (`WalReceiverFunctionsType`, walreceiver.h 15.18). Called in `_PG_init`.
 pub fn find() -> Option<Patch> {
@@ -61,6 +63,9 @@ pub unsafe fn before_connect(conninfo: *const c_char) -> *const c_char {
 /// `configured` must be a C string.
 #[pg_guard]
 unsafe extern "C-unwind" fn choose(configured: *const c_char) -> *const c_char {
+    // SAFETY: guaranteed by the caller.
+    let text = unsafe { CStr::from_ptr(configured) };
+    publish_errors(text);
     let shared = &shared::state().succession;
     let writer = shared.servers().into_iter().find(|server| !server.is_replica());
     let attempts = shared.connection_attempts();
@@ -72,9 +77,37 @@ unsafe extern "C-unwind" fn choose(configured: *const c_char) -> *const c_char {
     let address = writer
         .as_ref()
         .and_then(|writer| Some((writer.host.as_deref()?, writer.port)));
-    // SAFETY: guaranteed by the caller.
-    let conninfo = to_writer(unsafe { CStr::from_ptr(configured) }.to_bytes(), address);
+    let conninfo = to_writer(text.to_bytes(), address);
     CString::new(conninfo).map_or(configured, |conninfo| conninfo.into_raw().cast_const())
+}
+
+/// Makes the error that ends this walreceiver the reason why the replica is `waiting`.
+fn publish_errors(conninfo: &CStr) {
+    match libpq::check_conninfo(conninfo) {
+        Err(error) => shared::state().log_source.receiver_error.set(&error.to_string()),
+        Ok(()) => {
+            // SAFETY: a plain variable of this process.
+            NEXT_LOG_HOOK.get_or_init(|| unsafe { (&raw mut pg_sys::emit_log_hook).replace(Some(on_log)) });
+        }
+    }
+}
+
+/// Has no pgrx guard, because it runs while an error is reported.
+unsafe extern "C-unwind" fn on_log(report: *mut pg_sys::ErrorData) {
+    // SAFETY: PostgreSQL passes a live report, whose message is a C string or null. The argument is passed on.
+    unsafe {
+        let is_ordered = (*report).sqlerrcode == PgSqlErrorCode::ERRCODE_ADMIN_SHUTDOWN as i32;
+        if (*report).elevel >= pg_sys::ERROR.cast_signed() && !is_ordered && !(*report).message.is_null() {
+            let message = CStr::from_ptr((*report).message).to_string_lossy();
+            shared::state()
+                .log_source
+                .receiver_error
+                .set(message.lines().next().unwrap_or_default());
+        }
+        if let Some(next) = NEXT_LOG_HOOK.get().copied().flatten() {
+            next(report);
+        }
+    }
 }
 
 /// Returns a connection string that leads to a writer only, at `address` if there is one. In both of libpq's forms, a later

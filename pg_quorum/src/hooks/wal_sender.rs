@@ -19,6 +19,7 @@ use pgrx::{PgSqlErrorCode, pg_guard, pg_sys};
 use types::Lsn;
 
 use super::files::wait_until_durable;
+use super::stream_origin;
 use crate::local::md_files::guarded;
 use crate::os::elf::exported;
 use crate::pg::report;
@@ -57,12 +58,13 @@ fn originals() -> &'static Methods {
     ORIGINALS.get().expect("the table was replaced")
 }
 
-/// Replaces the table of this process's connection, if it is a writer's walsender. Called after the authentication.
+/// Replaces the table of this process's connection, if it is a walsender. Called after the authentication.
 pub fn register() {
     // SAFETY: a plain flag of this process.
-    if !unsafe { pg_sys::am_walsender } || shared::state().is_replica() {
+    if !unsafe { pg_sys::am_walsender } {
         return;
     }
+    stream_origin::define_setting();
     let address = exported(c"PqCommMethods").expect("libpq.h declares it for extensions");
     let current = address as *mut *const Methods;
     // SAFETY: a plain variable of this process, which always points to a table. The new table is never freed.
@@ -81,6 +83,7 @@ pub fn streams_physically() -> bool {
     unsafe {
         let (sender, slot) = (pg_sys::MyWalSnd, pg_sys::MyReplicationSlot);
         ORIGINALS.get().is_some()
+            && !shared::state().is_replica()
             && !sender.is_null()
             && ![WalSndState::WALSNDSTATE_STARTUP, WalSndState::WALSNDSTATE_BACKUP].contains(&(*sender).state)
             && (slot.is_null() || (*slot).data.database == pg_sys::InvalidOid)
@@ -89,6 +92,7 @@ pub fn streams_physically() -> bool {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn put_message(kind: c_char, message: *const u8, bytes: usize) {
+    stream_origin::check_answer();
     if kind == COPY_DATA
         && streams_physically()
         // SAFETY: the caller's message has this many bytes.

@@ -6,8 +6,9 @@
 //! * [`watching`]: periodic checks, with their warnings and status
 //! * [`succession`]: leases, claims and changes of role
 //! * [`replica`]: a replica's main thread, in place of shipping
-//! * [`slots`], [`without_worker`]: requests that other processes send themselves
+//! * [`slots`], [`log_check`], [`without_worker`]: requests that other processes send themselves
 
+pub mod log_check;
 pub mod pacing;
 mod reading;
 mod replica;

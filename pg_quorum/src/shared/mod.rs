@@ -8,6 +8,7 @@ mod commit_arrivals;
 mod counters;
 mod durable;
 mod free_space;
+mod log_source;
 mod page_slots;
 mod replay;
 mod segments;
@@ -33,6 +34,7 @@ pub use commit_arrivals::CommitArrivals;
 pub use counters::{Counters, Histogram, add};
 pub use durable::wait_until_durable;
 pub use free_space::FreeSpaceWorker;
+pub use log_source::{LogSource, Trust};
 pub use page_slots::{Asked, FetchError, MAX_BLOCKS_PER_REQUEST, PageSlots, SlotRequest, Ticket};
 pub use replay::{PageId, Replay};
 pub use segments::{SegmentStatus, SharedSegments};
@@ -109,6 +111,7 @@ pub struct SharedState {
     is_replica: AtomicBool,
     /// For replicas.
     pub replay: Replay,
+    pub log_source: LogSource,
     /// Why commits wait, or which compute has taken the volume: for SQL and messages.
     pub link_message: SharedText<512>,
     pub volume: SharedText<40>,

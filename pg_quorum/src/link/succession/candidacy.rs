@@ -93,6 +93,9 @@ impl Candidacy {
             if worker::server_stops() {
                 (self.report.priority, self.report.claim) = (0, None);
             } else {
+                if let Some(reason) = self.state.log_source.rejection() {
+                    role::attach_again(self.state, &reason);
+                }
                 self.decide();
                 if self.measured_at.elapsed() >= TICK {
                     self.follow_writer();

@@ -1,6 +1,7 @@
 //! The state of a standby's recovery and of its walreceiver. Nothing here takes more than a spinlock.
 
 use pgrx::pg_sys;
+use types::Lsn;
 
 /// The state of the process that receives the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,4 +50,22 @@ pub fn accepts_queries() -> bool {
 pub fn is_paused() -> bool {
     // SAFETY: reads shared memory.
     unsafe { pg_sys::GetRecoveryPauseState() != pg_sys::RecoveryPauseState::RECOVERY_NOT_PAUSED }
+}
+
+/// Whether the startup process, which calls this, reads what a walreceiver has written.
+pub fn is_replaying_stream() -> bool {
+    unsafe extern "C" {
+        /// Without pgrx's guard, because it is called for each record.
+        fn GetXLogReceiptTime(time: *mut pg_sys::TimestampTz, is_streamed: *mut bool);
+    }
+    let (mut time, mut is_streamed) = (0, false);
+    // SAFETY: copies two variables of this process, and raises no error.
+    unsafe { GetXLogReceiptTime(&raw mut time, &raw mut is_streamed) }
+    is_streamed
+}
+
+/// Returns the highest position that any walreceiver has reached since the attach.
+pub fn received_end() -> Lsn {
+    // SAFETY: reads shared memory under a spinlock.
+    Lsn(unsafe { pg_sys::GetWalRcvFlushRecPtr(std::ptr::null_mut(), std::ptr::null_mut()) })
 }
