@@ -218,3 +218,37 @@ BEGIN
   END LOOP;
 END
 $update$;
+
+-- The fitness of replicas.
+
+CREATE FUNCTION quorum.server_details(
+    OUT compute text, OUT reason text, OUT fit boolean, OUT obstacles text[], OUT warnings text[], OUT version text)
+  RETURNS SETOF record LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'server_details_wrapper';
+REVOKE ALL ON FUNCTION quorum.server_details() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION quorum.server_details() TO pg_monitor;
+
+-- Keeps the view working with the library of 0.1.0, and for users who were granted only what it needed then.
+CREATE FUNCTION quorum.known_details(
+    OUT compute text, OUT reason text, OUT fit boolean, OUT obstacles text[], OUT warnings text[], OUT version text)
+  RETURNS SETOF record LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN QUERY SELECT * FROM quorum.server_details();
+EXCEPTION WHEN undefined_function OR insufficient_privilege THEN
+  RETURN;
+END
+$$;
+GRANT EXECUTE ON FUNCTION quorum.known_details() TO PUBLIC;
+
+DO $replicas$
+DECLARE
+  options CONSTANT text := (SELECT array_to_string(reloptions, ', ') FROM pg_class WHERE oid = 'quorum.replicas'::regclass);
+BEGIN
+  CREATE OR REPLACE VIEW quorum.replicas AS
+    SELECT r.name, r.state, r.read_point, r.lag_bytes, r.lag_ms, r.holds, r.priority, r.host, r.port, r.compute,
+           d.reason, d.fit, d.obstacles, d.warnings, d.version
+      FROM quorum.replica_states() r LEFT JOIN quorum.known_details() d ON d.compute = r.compute;
+  IF options IS NOT NULL THEN
+    EXECUTE format('ALTER VIEW quorum.replicas SET (%s)', options);
+  END IF;
+END
+$replicas$;

@@ -180,6 +180,32 @@ fn replica_states() -> TableIterator<
     }))
 }
 
+#[pg_extern]
+#[allow(clippy::type_complexity)] // a row of named columns
+fn server_details() -> TableIterator<
+    'static,
+    (
+        name!(compute, String),
+        name!(reason, Option<String>),
+        name!(fit, Option<bool>),
+        name!(obstacles, Vec<String>),
+        name!(warnings, Vec<String>),
+        name!(version, Option<String>),
+    ),
+> {
+    let servers = shared::state().succession.servers().into_iter();
+    TableIterator::new(servers.map(|server| {
+        (
+            server.compute.to_string(),
+            server.waiting_reason().map(str::to_owned),
+            server.is_fit(),
+            server.obstacles().to_vec(),
+            server.warnings().to_vec(),
+            server.release().map(str::to_owned),
+        )
+    }))
+}
+
 /// Times are microseconds since 1970.
 #[pg_extern]
 #[allow(clippy::type_complexity)] // a row of named columns

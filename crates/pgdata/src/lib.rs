@@ -50,7 +50,7 @@ pub use slots::{SLOTS_DIRECTORY, is_slot_name, read_slot, read_slots, rebuild_ma
 pub use write::{
     Builder, Built, Files, Keep, OldFiles, Opening, TablespacePlace, available_bytes, clear, empty_wal,
     make_directories, make_private_tablespace, make_readable, read_directory, remove_set_aside, remove_tree,
-    unix_time, unlink_tablespaces, write_wal,
+    tablespace_obstacles, unix_time, unlink_tablespaces, write_wal,
 };
 
 /// The directory in PGDATA that holds pg_quorum's own files.

@@ -55,7 +55,7 @@ use crate::pg::xlog::control_file::{CONTROL_FILE_BYTES, publish};
 use crate::pg::{config, server};
 use crate::shared::{self, LinkState, SegmentStatus};
 
-pub use own_report::own_report;
+pub use own_report::{own_details, own_report};
 pub use pgdata::{Failure, Layout};
 use report::Report;
 pub use takeovers::{has_takeover_failed, is_takeover_suspended};

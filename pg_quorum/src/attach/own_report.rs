@@ -1,14 +1,16 @@
-//! The name and the address under which this server announces itself.
+//! The name, the address and the settings with which this server announces itself.
 
-use std::net::IpAddr;
-
-use quorum::succession::{MAX_HOST_BYTES, MAX_NAME_BYTES, ServerReport, ServerState};
+use quorum::succession::{
+    MAX_HOST_BYTES, MAX_NAME_BYTES, STANDBY_LIMITS, ServerDetails, ServerReport, ServerSetup, ServerState,
+    is_loopback,
+};
 use types::ComputeId;
 
+use crate::pg::xlog::slots;
 use crate::pg::{config, server};
 use crate::settings;
 
-/// Returns a report with the facts that stay the same while the server runs. Must be called on the main thread.
+/// Returns a report without positions and claims. Must be called on the main thread.
 pub fn own_report(compute: ComputeId, state: ServerState) -> ServerReport {
     let host = settings::advertise_host()
         .or_else(|| host_of(&config::get("listen_addresses"), &server::host_name()));
@@ -17,7 +19,26 @@ pub fn own_report(compute: ComputeId, state: ServerState) -> ServerReport {
         host: host.filter(|host| host.len() <= MAX_HOST_BYTES),
         port: u16::try_from(server::port()).unwrap_or_default(),
         version: u32::try_from(config::get_number("server_version_num")).unwrap_or_default(),
+        details: Some(own_details()),
         ..ServerReport::new(compute, state)
+    }
+}
+
+/// Returns the details that do not depend on other servers. Must be called on the main thread.
+pub fn own_details() -> ServerDetails {
+    let number = |name| u32::try_from(config::get_number(name)).unwrap_or(u32::MAX);
+    ServerDetails {
+        release: env!("CARGO_PKG_VERSION").to_owned(),
+        setup: ServerSetup {
+            limits: STANDBY_LIMITS.map(number),
+            max_replication_slots: number("max_replication_slots"),
+            slots: slots::persistent().count() as u32,
+            logical_slots: slots::persistent().filter(|slot| slot.is_logical).count() as u32,
+            has_logical_wal: config::get("wal_level") == "logical",
+            can_follow: settings::can_follow(),
+            is_read_only: config::get("default_transaction_read_only") == "on",
+        },
+        ..ServerDetails::default()
     }
 }
 
@@ -40,12 +61,9 @@ fn host_of(listen_addresses: &str, host_name: &str) -> Option<String> {
     let entries = listen_addresses
         .split(',')
         .map(|entry| entry.trim().trim_matches('"'));
-    let is_loopback = |entry: &&str| {
-        *entry == "localhost" || entry.parse().is_ok_and(|address: IpAddr| address.is_loopback())
-    };
     match entries
         .filter(|entry| !entry.is_empty())
-        .min_by_key(is_loopback)?
+        .min_by_key(|entry| is_loopback(entry))?
     {
         "*" | "0.0.0.0" | "::" => Some(host_name.to_owned()),
         entry => Some(entry.to_owned()),

@@ -15,6 +15,7 @@ mod libraries;
 mod masks;
 mod promotion;
 mod redo;
+mod remote_apply;
 mod slots;
 mod smgr;
 mod sorted_builds;

@@ -114,6 +114,7 @@ unsafe extern "C-unwind" fn at_transaction_event(event: XactEvent::Type, _argume
     match event {
         XactEvent::XACT_EVENT_PRE_COMMIT => {
             databases::before_commit();
+            super::remote_apply::before_commit();
             if deletes_files() {
                 wait_at_commit();
             }

@@ -10,7 +10,7 @@ use quorum::succession::{MAX_SERVERS, ServerReport};
 use super::SharedText;
 
 /// Room for the servers that may write and for those that may not, as JSON.
-const LIST_BYTES: usize = 2 * MAX_SERVERS * 1024;
+const LIST_BYTES: usize = 2 * MAX_SERVERS * 8192;
 
 /// All zeros is its initial state.
 #[derive(Debug)]

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorum::RequestContext;
 use quorum::succession::{
-    Announcement, Claim, Listing, MAX_HOST_BYTES, MAX_NAME_BYTES, Outlook, ServerReport, ServerState,
+    Announcement, Claim, Listing, MAX_HOST_BYTES, MAX_NAME_BYTES, Outlook, ServerDetails, ServerReport,
+    ServerSetup, ServerState,
 };
 use types::{ComputeId, Lsn};
 
@@ -22,6 +23,52 @@ fn limited(text: String, most_bytes: usize, what: &'static str) -> Result<String
         return Err(WireError::OutOfRange { what, value });
     }
     Ok(text)
+}
+
+impl From<ServerDetails> for v1::ServerDetails {
+    fn from(details: ServerDetails) -> v1::ServerDetails {
+        v1::ServerDetails {
+            limits: details.setup.limits.to_vec(),
+            max_replication_slots: details.setup.max_replication_slots,
+            slots: details.setup.slots,
+            logical_slots: details.setup.logical_slots,
+            has_logical_wal: details.setup.has_logical_wal,
+            can_follow: details.setup.can_follow,
+            is_read_only: details.setup.is_read_only,
+            release: details.release,
+            waiting_reason: details.waiting_reason,
+            is_compared: details.is_compared,
+            obstacles: details.obstacles,
+            warnings: details.warnings,
+        }
+    }
+}
+
+impl TryFrom<v1::ServerDetails> for ServerDetails {
+    type Error = WireError;
+    fn try_from(wire: v1::ServerDetails) -> Result<ServerDetails, WireError> {
+        let setup = ServerSetup {
+            limits: *wire
+                .limits
+                .first_chunk()
+                .ok_or(WireError::Missing("a server's limits"))?,
+            max_replication_slots: wire.max_replication_slots,
+            slots: wire.slots,
+            logical_slots: wire.logical_slots,
+            has_logical_wal: wire.has_logical_wal,
+            can_follow: wire.can_follow,
+            is_read_only: wire.is_read_only,
+        };
+        let details = ServerDetails {
+            setup,
+            release: wire.release,
+            waiting_reason: wire.waiting_reason,
+            is_compared: wire.is_compared,
+            obstacles: wire.obstacles,
+            warnings: wire.warnings,
+        };
+        Ok(details.bounded())
+    }
 }
 
 impl From<ServerReport> for v1::ServerReport {
@@ -52,6 +99,7 @@ impl From<ServerReport> for v1::ServerReport {
             holds: report.holds,
             priority: report.priority,
             claim: claim.into(),
+            details: report.details.map(Into::into),
         }
     }
 }
@@ -92,6 +140,7 @@ impl TryFrom<v1::ServerReport> for ServerReport {
             holds: wire.holds,
             priority: wire.priority,
             claim,
+            details: wire.details.map(TryInto::try_into).transpose()?,
         })
     }
 }

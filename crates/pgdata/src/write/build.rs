@@ -379,6 +379,9 @@ fn open_for_writing(path: &Path) -> Result<File> {
 /// Creates the directory or link in `pg_tblspc`, and this version's directory in it (`create_tablespace_directories`).
 fn make_tablespace(layout: &Layout, place: &TablespacePlace, tablespace: &Tablespace) -> Result<()> {
     let link = layout.join(format!("pg_tblspc/{}", tablespace.spc));
+    if let (TablespacePlace::Private, Some(recorded)) = (place, recorded_location(tablespace)) {
+        super::recorded_locations::note(layout, tablespace.spc, &recorded)?;
+    }
     let location = match place {
         TablespacePlace::InPlace => None,
         TablespacePlace::Below(directory) => Some(directory.join(tablespace.spc.to_string())),
@@ -486,6 +489,11 @@ fn recorded_location(tablespace: &Tablespace) -> Option<PathBuf> {
 /// Removes what another compute of this volume has left in a tablespace's location, which is a cache like everything
 /// here. Fails if there is anything else, because it may be another cluster's data.
 fn empty_location(location: &Path, version_directory: &Path, volume: VolumeId) -> Result<()> {
+    check_location(location, version_directory, volume)?;
+    remove_tree(version_directory)
+}
+
+pub(super) fn check_location(location: &Path, version_directory: &Path, volume: VolumeId) -> Result<()> {
     let is_used = version_directory
         .read_dir()
         .is_ok_and(|mut entries| entries.next().is_some());
@@ -496,7 +504,7 @@ fn empty_location(location: &Path, version_directory: &Path, volume: VolumeId) -
                 .hint("Move that cluster's files away. If an earlier compute of this volume left the files there, remove them."),
         );
     }
-    remove_tree(version_directory)
+    Ok(())
 }
 
 fn make_database(layout: &Layout, database: &Database) -> Result<()> {

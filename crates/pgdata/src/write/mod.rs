@@ -5,6 +5,7 @@ mod clear;
 mod opening;
 mod private_tablespace;
 mod reconcile;
+mod recorded_locations;
 mod state_files;
 mod wal_files;
 
@@ -14,5 +15,6 @@ pub use clear::{
     remove_tree, unlink_tablespaces,
 };
 pub use opening::{Opening, unix_time};
+pub use recorded_locations::tablespace_obstacles;
 pub(crate) use state_files::{origins_from_file, without_crc};
 pub use wal_files::write_wal;

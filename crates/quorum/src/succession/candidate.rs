@@ -63,6 +63,11 @@ impl Candidate {
         self.ordered_until = Some(now.after(ORDER_PATIENCE));
     }
 
+    /// Whether the last writer has stopped cleanly.
+    pub fn is_writer_stopped(&self) -> bool {
+        self.stopped.is_some()
+    }
+
     /// Decides what to do. Must be called after each answer, and several times a second.
     pub fn decide(&mut self, outlooks: &Outlooks, now: Monotonic) -> Decision {
         self.observe(outlooks, now);
@@ -149,10 +154,9 @@ impl Candidate {
             // This replica was started to read a volume whose writer is stopped on purpose.
             Some(_) => return false,
         };
-        let rank = |server: &ServerReport| (server.priority, server.read_point, server.compute);
         let higher = servers
             .iter()
-            .filter(|server| server.is_replica() && rank(server) > rank(own));
+            .filter(|server| server.is_replica() && server.rank() > own.rank());
         now >= first_turn.after(higher.map(|_| TURN).sum())
     }
 }

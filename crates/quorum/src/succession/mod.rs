@@ -13,16 +13,21 @@
 //! * [`Registry`]: what a segment remembers, in memory only
 //! * [`Outlooks`]: the answers that a server has, and what follows from them for a writer
 //! * [`Candidate`]: the decisions of a replica
+//! * [`Readiness`]: whether the volume has a fit successor
 //!
 //! A replica that decides to take the volume does so as any server does, without force ([`crate::writer`]). So a wrong
 //! decision costs time and sessions, but never data.
 
 mod candidate;
+mod details;
+mod fitness;
 mod outlooks;
 mod registry;
 mod report;
 
 pub use candidate::{Candidate, Decision};
+pub use details::{STANDBY_LIMITS, ServerDetails, ServerSetup};
+pub use fitness::{Readiness, is_loopback};
 pub use outlooks::{Outlook, Outlooks};
 pub use registry::{Listing, MAX_SERVERS, Registry};
 pub use report::{Announcement, Claim, MAX_HOST_BYTES, MAX_NAME_BYTES, ServerReport, ServerState};

@@ -64,6 +64,10 @@ impl Registry {
         if !may_write {
             report.priority = 0;
             report.claim = None;
+            if let Some(details) = &mut report.details {
+                let obstacle = "its token does not allow writing: give it a writer's token";
+                details.obstacles.insert(0, obstacle.to_owned());
+            }
         }
         if report.claim == Some(Claim::Planned) || !report.is_replica() {
             self.order.take_if(|(successor, _)| *successor == compute);

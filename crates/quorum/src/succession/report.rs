@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use types::{ComputeId, Lsn, PgMajor};
 
+use super::ServerDetails;
+
 /// The longest name of a server, as for PostgreSQL's `application_name`.
 pub const MAX_NAME_BYTES: usize = 63;
 /// The longest host name that DNS allows.
@@ -18,7 +20,7 @@ pub enum ServerState {
     Starting,
     /// A replica that receives the log from another server.
     Streaming,
-    /// A replica that is not connected to another server.
+    /// A replica that is not connected to another server, or whose log the nodes do not confirm.
     Waiting,
     /// A replica whose redo has been paused.
     Paused,
@@ -58,6 +60,8 @@ pub struct ServerReport {
     /// The replica with the highest priority succeeds the writer. With 0, a replica does so only if it is ordered to.
     pub priority: u32,
     pub claim: Option<Claim>,
+    /// `None` if the server, or the node that lists it, has release 0.1.0.
+    pub details: Option<ServerDetails>,
 }
 
 impl ServerReport {
@@ -77,11 +81,21 @@ impl ServerReport {
             holds: 0,
             priority: 0,
             claim: None,
+            details: None,
         }
     }
 
     pub fn is_replica(&self) -> bool {
         self.state != ServerState::Writer
+    }
+
+    /// Returns the server's version of pg_quorum, if it is known.
+    pub fn release(&self) -> Option<&str> {
+        Some(&self.details.as_ref()?.release)
+    }
+
+    pub fn waiting_reason(&self) -> Option<&str> {
+        self.details.as_ref()?.waiting_reason.as_deref()
     }
 
     /// Returns the state as SQL, the tool and metrics show it.

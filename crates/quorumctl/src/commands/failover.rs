@@ -3,14 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use clap::{ArgGroup, Args};
 use client::ServerList;
+use input::Seconds;
 use pgdata::{ComputeIdentity, DirectoryContents, request_force};
-use quorum::succession::ServerReport;
+use quorum::succession::{Readiness, ServerReport};
 use serde::Serialize;
 
-use super::replica::{address, server_list};
+use super::replica::{address, describe, server_list};
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
 
@@ -23,16 +24,28 @@ const CLAIM_PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 #[command(
-    group(ArgGroup::new("server").required(true).args(["to", "pgdata"])),
-    after_help = "Examples:\n  quorumctl --nodes 10.0.0.1:7101,… failover --to replica-1\n  quorumctl failover -D /var/lib/postgresql/15/main --force\n\nWith --to, the writer ends its sessions and hands the volume over to a running replica. With -D and --force, the next\nstart of that directory takes the volume from any owner, even if the directory was fenced."
+    group(ArgGroup::new("server").required(true).multiple(true).args(["to", "pgdata", "check"])),
+    after_help = "Examples:\n  quorumctl --nodes 10.0.0.1:7101,… failover --check\n  quorumctl --nodes 10.0.0.1:7101,… failover --to replica-1\n  quorumctl failover -D /var/lib/postgresql/15/main --force\n\nWith --to, the writer ends its sessions and hands the volume over to a running replica. With -D and --force, the next\nstart of that directory takes the volume from any owner, even if the directory was fenced."
 )]
 pub struct FailoverCommand {
     /// The running replica that becomes the writer: its name, address or compute, as in `replica list`
-    #[arg(long, value_name = "NAME", conflicts_with = "force")]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["force", "pgdata"])]
     to: Option<String>,
-    /// Wait this long for the replica to become the writer
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, conflicts_with = "pgdata")]
-    timeout: u32,
+    /// Change nothing, and report whether the volume has a fit successor, or whether the replica of --to is one. Exits with 1 if not
+    #[arg(long, conflicts_with_all = ["force", "pgdata"])]
+    check: bool,
+    /// Order the failover even if the replica is not fit to become the writer
+    #[arg(long, conflicts_with_all = ["check", "pgdata"])]
+    allow_unfit: bool,
+    /// Wait this long for the replica to become the writer, such as 90s or 2m
+    #[arg(
+        long,
+        visible_alias = "wait",
+        value_name = "DURATION",
+        default_value = "60s",
+        conflicts_with = "pgdata"
+    )]
+    timeout: Seconds,
     /// The data directory whose next start takes the volume; requires --force
     #[arg(short = 'D', long = "pgdata", value_name = "DIR")]
     pgdata: Option<PathBuf>,
@@ -59,7 +72,8 @@ struct Ordered {
 
 pub async fn run(invocation: &Invocation<'_>, command: &FailoverCommand) -> Result<bool> {
     match (&command.to, &command.pgdata) {
-        (Some(name), _) => hand_over(invocation, name, Duration::from_secs(command.timeout.into())).await?,
+        (name, _) if command.check => return check(invocation, name.as_deref()).await,
+        (Some(name), _) => hand_over(invocation, name, command).await?,
         (None, Some(pgdata)) if command.force => force_next_start(invocation, pgdata)?,
         (None, _) => bail!(
             "a failover with -D takes the volume from its owner, even from a live server. If you want this, add --force. To make a running replica the writer, use --to NAME. Any other compute takes the volume at its start, once the owner's lease has expired"
@@ -68,22 +82,56 @@ pub async fn run(invocation: &Invocation<'_>, command: &FailoverCommand) -> Resu
     Ok(true)
 }
 
-async fn hand_over(invocation: &Invocation<'_>, name: &str, timeout: Duration) -> Result<()> {
+async fn check(invocation: &Invocation<'_>, name: Option<&str>) -> Result<bool> {
+    let list = server_list(invocation).await?;
+    let began = Instant::now();
+    let readiness = loop {
+        let servers = list.servers().await?;
+        let readiness = match name.map(|name| find(&servers, name)) {
+            None => Ok(Readiness::of(&servers)),
+            Some(Ok(server)) if !server.is_replica() => Err(anyhow!("{} is already the writer", server.name)),
+            Some(found) => found.map(Readiness::of_order),
+        };
+        match readiness {
+            Ok(readiness) if readiness.fit == Some(true) => break readiness,
+            _ if began.elapsed() < LISTING_PATIENCE => tokio::time::sleep(POLL).await,
+            last => break last?,
+        }
+    };
+    match invocation.json {
+        true => print_json(&readiness)?,
+        false => print_text(&describe(&readiness))?,
+    }
+    Ok(readiness.fit == Some(true))
+}
+
+async fn hand_over(invocation: &Invocation<'_>, name: &str, command: &FailoverCommand) -> Result<()> {
     let list = server_list(invocation).await?;
     let began = Instant::now();
     let mut server = loop {
         match find(&list.servers().await?, name) {
-            Ok(server) if server.is_replica() => break server.clone(),
+            // A replica that has just started, or been corrected, has yet to check itself.
+            Ok(server) if server.is_fit() == Some(true) => break server.clone(),
             _ if began.elapsed() < LISTING_PATIENCE => tokio::time::sleep(POLL).await,
             found => break found?.clone(),
         }
     };
     if server.is_replica() {
+        if server.is_fit() == Some(false) && !command.allow_unfit {
+            bail!(
+                "{name} is not fit to become the writer:\n  {}\nNothing was changed. To order the failover anyway, add --allow-unfit",
+                server.obstacles().join("\n  ")
+            );
+        }
+        for warning in server.warnings() {
+            eprintln!("quorumctl: warning: {warning}");
+        }
+        let timeout = command.timeout.0;
         list.order_handover(server.compute).await?;
         let Ok(outcome) = tokio::time::timeout(timeout, wait_until_writer(&list, &server)).await else {
             bail!(
                 "{name} has not become the writer within {} s, but may still do so: see its log",
-                timeout.as_secs()
+                timeout.as_secs_f64()
             );
         };
         server = outcome?;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use client::{ServerList, observe_volume};
 use pgdata::{ReplicaSettings, create_directory};
-use quorum::succession::{MAX_NAME_BYTES, ServerReport};
+use quorum::succession::{MAX_NAME_BYTES, Readiness, ServerReport};
 use serde::Serialize;
 
 use super::compute::{DirectoryFlags, new_directory};
@@ -21,7 +21,7 @@ pub enum ReplicaCommand {
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 replica create -D /var/lib/postgresql/15/replica --port 5433 --primary 'host=10.0.1.1 user=replicator'\n  pg_ctl -D /var/lib/postgresql/15/replica start\n\nThe replica reads the same volume as its writer, so no data is copied. The writer must allow replication connections\nfrom it in pg_hba.conf."
     )]
     Create(Create),
-    /// Show the running replicas: state, read point, lag, holds and priority
+    /// Show the running replicas: state, read point, lag, holds, priority, and fitness to become the writer
     List,
 }
 
@@ -65,6 +65,11 @@ struct ReplicaRow<'a> {
     host: Option<&'a str>,
     port: u16,
     compute: String,
+    reason: Option<&'a str>,
+    fit: Option<bool>,
+    obstacles: &'a [String],
+    warnings: &'a [String],
+    version: Option<&'a str>,
 }
 
 #[derive(Serialize, Debug)]
@@ -102,7 +107,7 @@ async fn make(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
     let dir = created.pgdata.display();
     print_text(&format!(
         "{dir} is a read replica of volume {}.\nReview postgresql.conf, then start the server: pg_ctl -D {dir} start\n\
-         Set primary_conninfo on the writer, too, so that it goes on as a replica after a failover.\n",
+         For failovers, set listen_addresses there, and primary_conninfo on the writer. Then run: quorumctl failover --check\n",
         created.volume
     ))?;
     Ok(true)
@@ -125,14 +130,36 @@ async fn list(invocation: &Invocation<'_>) -> Result<bool> {
         "PRIORITY",
         "ADDRESS",
         "COMPUTE",
+        "FIT",
+        "VERSION",
     ];
     let rows: Vec<Vec<String>> = replicas.map(text_row).collect();
     let writer = match servers.iter().find(|server| !server.is_replica()) {
         Some(writer) => format!("The writer is {} ({}).", writer.name, address(writer)),
         None => "No writer is running.".to_owned(),
     };
-    print_text(&format!("{}\n{writer}\n", table(&header, &rows)))?;
+    let waiting = servers.iter().filter_map(|server| {
+        Some(format!(
+            "{} is waiting: {}\n",
+            server.name,
+            server.waiting_reason()?
+        ))
+    });
+    let notes: String = waiting.chain([describe(&Readiness::of(&servers))]).collect();
+    print_text(&format!("{}\n{writer}\n{notes}", table(&header, &rows)))?;
     Ok(true)
+}
+
+/// Returns the verdict and its reasons as lines.
+pub fn describe(readiness: &Readiness) -> String {
+    let mut lines = vec![match readiness.fit {
+        Some(true) => format!("Fit to take over: {}.", readiness.successors.join(", ")),
+        Some(false) => "There is no fit successor.".to_owned(),
+        None => "It is unknown whether there is a fit successor.".to_owned(),
+    }];
+    lines.extend(readiness.reasons.iter().cloned());
+    lines.extend(readiness.warnings.iter().map(|text| format!("warning: {text}")));
+    lines.join("\n  ") + "\n"
 }
 
 fn json_row(replica: &ServerReport) -> ReplicaRow<'_> {
@@ -147,6 +174,11 @@ fn json_row(replica: &ServerReport) -> ReplicaRow<'_> {
         host: replica.host.as_deref(),
         port: replica.port,
         compute: replica.compute.to_string(),
+        reason: replica.waiting_reason(),
+        fit: replica.is_fit(),
+        obstacles: replica.obstacles(),
+        warnings: replica.warnings(),
+        version: replica.release(),
     }
 }
 
@@ -161,6 +193,13 @@ fn text_row(replica: &ServerReport) -> Vec<String> {
         replica.priority.to_string(),
         address(replica),
         replica.compute.to_string(),
+        match replica.is_fit() {
+            Some(true) => "yes",
+            Some(false) => "no",
+            None => "unknown",
+        }
+        .to_owned(),
+        replica.release().unwrap_or("unknown").to_owned(),
     ]
 }
 

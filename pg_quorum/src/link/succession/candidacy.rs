@@ -12,6 +12,7 @@ use types::ComputeId;
 
 use super::lag::Backlog;
 use super::role;
+use super::self_check::SelfCheck;
 use super::upstream::Upstream;
 use crate::attach::{self, own_report};
 use crate::pg::process::worker;
@@ -40,6 +41,7 @@ pub struct Candidacy {
     candidate: Candidate,
     upstream: Upstream,
     backlog: Backlog,
+    self_check: SelfCheck,
     report: ServerReport,
     measured_at: Instant,
     stranded_since: Option<Instant>,
@@ -71,6 +73,7 @@ impl Candidacy {
             candidate: Candidate::new(compute, attach::has_takeover_failed()),
             upstream: Upstream::new(attachment.epoch.number),
             backlog: Backlog::default(),
+            self_check: SelfCheck::new(&attachment),
             report,
             measured_at: Instant::now(),
             stranded_since: None,
@@ -110,7 +113,13 @@ impl Candidacy {
         let now = lease_clock();
         if self.state.succession.take_promotion_request() {
             pgrx::log!("pg_quorum: received a request for promotion");
-            self.candidate.order(now);
+            match self.report.obstacles() {
+                [] => self.candidate.order(now),
+                obstacles => pgrx::warning!(
+                    "pg_quorum: the promotion is refused: {}. To override this, use quorumctl failover --allow-unfit",
+                    obstacles.join("; ")
+                ),
+            }
         }
         let claim = match self.candidate.decide(self.announcer.outlooks(), now) {
             Decision::Follow => None,
@@ -140,6 +149,7 @@ impl Candidacy {
             return;
         };
         self.upstream.look(self.state, writer);
+        self.self_check.note_writer(writer);
         if writer.epoch > *self.writer_epoch.borrow() {
             self.writer_epoch.send_replace(writer.epoch);
         }
@@ -170,17 +180,37 @@ impl Candidacy {
         let waiting = self.backlog.age(durable, report.read_point, self.measured_at);
         report.lag = waiting.max(self.state.succession.take_commit_lag());
         report.holds = *self.holds.borrow();
-        report.priority = match attach::is_takeover_suspended() {
+        let must_wait = self
+            .self_check
+            .must_wait(report, self.candidate.is_writer_stopped());
+        report.priority = match must_wait || attach::is_takeover_suspended() {
             true => 0,
             false => settings::failover_priority(),
         };
-        report.state = match standby::receiver() {
+        let mut details = self.self_check.details(report, self.announcer.outlooks());
+        details.waiting_reason = waiting_reason(self.state);
+        report.state = match details.waiting_reason {
             _ if !standby::accepts_queries() => ServerState::Starting,
             _ if standby::is_paused() => ServerState::Paused,
-            Receiver::Connected { .. } => ServerState::Streaming,
-            Receiver::Absent | Receiver::Connecting { .. } => ServerState::Waiting,
+            None => ServerState::Streaming,
+            Some(_) => ServerState::Waiting,
         };
+        report.details = Some(details.bounded());
     }
+}
+
+/// Returns why the replica gets or replays no log.
+fn waiting_reason(state: &SharedState) -> Option<String> {
+    let source = &state.log_source;
+    let (problem, error) = (source.redo_problem.get(), source.receiver_error.get());
+    Some(match standby::receiver() {
+        _ if !problem.is_empty() => problem,
+        _ if !settings::can_follow() => "primary_conninfo is not set".to_owned(),
+        _ if !error.is_empty() => error,
+        Receiver::Connected { .. } => return None,
+        Receiver::Connecting { .. } => "the upstream server has not answered yet".to_owned(),
+        Receiver::Absent => "it has not connected to the upstream server yet".to_owned(),
+    })
 }
 
 fn announcement(report: &ServerReport) -> Announcement {

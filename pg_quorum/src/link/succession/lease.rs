@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{Announcer, Attachment, Transport, lease_clock};
-use quorum::succession::{Announcement, Outlooks, ServerReport, ServerState};
+use quorum::succession::{Announcement, Outlooks, ServerDetails, ServerReport, ServerState};
 use tokio::sync::watch;
 
-use crate::attach::own_report;
+use crate::attach::{own_details, own_report};
 use crate::os::thread::spawn_quiet_thread;
 use crate::pg::server;
 use crate::settings;
@@ -29,10 +29,10 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_millis(500);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(2);
 
 /// The main thread's instructions.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Terms {
     length: Duration,
-    can_follow: bool,
+    details: ServerDetails,
     confirmed_at: Instant,
 }
 
@@ -55,7 +55,7 @@ impl LeaseKeeper {
     ) -> std::io::Result<LeaseKeeper> {
         let terms = watch::Sender::new(Terms {
             length: settings::lease(),
-            can_follow: settings::can_follow(),
+            details: own_details(),
             confirmed_at: Instant::now(),
         });
         let (found, successor) = watch::channel(None);
@@ -84,10 +84,10 @@ impl LeaseKeeper {
 
     /// Notes that the main thread is working. It must call this every few seconds.
     pub fn confirm(&self, now: Instant) {
-        let can_follow = settings::can_follow();
+        let details = own_details();
         self.terms.send_if_modified(|terms| {
             terms.confirmed_at = now;
-            std::mem::replace(&mut terms.can_follow, can_follow) != can_follow
+            std::mem::replace(&mut terms.details, details) != terms.details
         });
     }
 
@@ -134,7 +134,7 @@ impl LeaseThread {
         let mut running = None;
         let (mut vdl, mut written_at) = (self.state.vdl(), Instant::now());
         while self.terms.has_changed().is_ok() {
-            let terms = *self.terms.borrow_and_update();
+            let terms = self.terms.borrow_and_update().clone();
             if terms.confirmed_at.elapsed() >= HANG_PATIENCE {
                 running = None;
                 tokio::time::sleep(TICK).await;
@@ -143,6 +143,7 @@ impl LeaseThread {
             let mut attachment = Attachment::clone(&self.epochs.borrow());
             self.state.segments.locate(&mut attachment.membership);
             self.report.epoch = attachment.epoch.number;
+            self.report.details = Some(terms.details.clone());
             let announcement = Announcement {
                 report: self.report.clone(),
                 lease: terms.length,
@@ -166,18 +167,18 @@ impl LeaseThread {
                 () = announcer.receive(if is_idle { IDLE_TICK } else { TICK }) => {}
                 _ = self.terms.changed() => {}
             }
-            self.publish(announcer.outlooks(), &attachment, terms);
+            self.publish(announcer.outlooks(), &attachment, &terms);
         }
         Ok(())
     }
 
-    fn publish(&self, outlooks: &Outlooks, attachment: &Attachment, terms: Terms) {
+    fn publish(&self, outlooks: &Outlooks, attachment: &Attachment, terms: &Terms) {
         let (shared, now) = (&self.state.succession, lease_clock());
         let servers = outlooks.servers(now);
         let lease_end = outlooks.lease_end(attachment.epoch).unwrap_or_default();
         shared.publish_lease_end(lease_end);
         shared.publish_servers(&servers);
-        if terms.can_follow
+        if terms.details.setup.can_follow
             || servers
                 .iter()
                 .any(|server| server.compute != self.report.compute && server.is_replica())

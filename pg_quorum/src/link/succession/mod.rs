@@ -4,6 +4,7 @@
 //! * [`handover`]: a writer gives the volume to a replica that has asked for it
 //! * [`candidacy`]: a replica announces itself, and decides when to take the volume
 //! * `upstream`: a replica gets its log from the current writer
+//! * `self_check`: a replica finds out whether it is fit to take over
 //! * `lag`: a replica measures how far behind it is
 //! * [`role`]: the restart of the server's processes, by which it changes its role
 
@@ -12,4 +13,5 @@ pub mod handover;
 mod lag;
 pub mod lease;
 pub mod role;
+mod self_check;
 mod upstream;

@@ -4,6 +4,7 @@ pub mod control_file;
 pub mod libpq;
 pub mod light_checkpoint;
 pub mod redo;
+pub mod slots;
 pub mod standby;
 pub mod syncrep;
 pub mod wal;
