@@ -94,6 +94,8 @@ pub struct AttachSettings {
     pub max_replication_slots: u64,
     /// Whether `wal_level` is `logical`.
     pub has_logical_wal: bool,
+    /// `primary_slot_name`, if this server has been a replica until now.
+    pub own_slot: Option<String>,
     /// `CATALOG_VERSION_NO` of this server.
     pub catalog_version: u32,
     /// Whether this server is a read replica.
@@ -122,6 +124,10 @@ impl AttachSettings {
             max_prepared_transactions: config::get_number("max_prepared_transactions"),
             max_replication_slots: config::get_number("max_replication_slots"),
             has_logical_wal: config::get("wal_level") == "logical",
+            own_slot: server::data_directory()
+                .join("standby.signal")
+                .exists()
+                .then(|| config::get("primary_slot_name")),
             catalog_version: server::catalog_version(),
             is_replica: !takes_over && pgdata::starts_as_replica(&server::data_directory()),
             takes_over,
@@ -248,6 +254,7 @@ fn adopt(pgdata: &Path, is_replica: bool) -> Result<()> {
     state.segments.publish(&members(&attachment));
     state.raise_read_floor(attachment.vdl);
     state.set_replica(is_replica);
+    crate::pg::process::one_shot_workers::note_role(is_replica);
     if !is_replica && crate::settings::can_follow() {
         state.succession.set_needs_lease();
     }

@@ -61,7 +61,7 @@ pub async fn open_volume(
         transport.clone(),
     )
     .map_err(|error| Failure::new(error.to_string()))?;
-    let slots_task = SlotsTask::spawn(attachment.clone(), transport.clone());
+    let slots_task = SlotsTask::spawn(settings, attachment.clone(), transport.clone());
     let layout = Layout::new(&settings.pgdata, &attachment.facts);
     let place = TablespacePlace::AsRecorded(attachment.volume);
     let mut image = build_directory(&layout, &attachment, place, last_run, transport, stages).await?;

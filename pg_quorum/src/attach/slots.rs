@@ -30,9 +30,19 @@ pub async fn import(pgdata: &Path, attachment: &Attachment, transport: &Transpor
 pub struct SlotsTask(JoinHandle<Result<DurableSlots>>);
 
 impl SlotsTask {
-    pub fn spawn(attachment: Attachment, transport: Transport) -> SlotsTask {
+    pub fn spawn(settings: &AttachSettings, attachment: Attachment, transport: Transport) -> SlotsTask {
+        let own_slot = settings.own_slot.clone();
+        let change = move |slots: &mut Slots| {
+            drop_temporary(slots);
+            // Nothing advances this slot until the server is a replica again, and then it must exist.
+            if let Some(slot) = own_slot.and_then(|name| slots.get_mut(&name))
+                && SlotState::release_physical(&mut slot.state)
+            {
+                slot.restart_lsn = None;
+            }
+        };
         SlotsTask(tokio::spawn(async move {
-            let saved = update_slots(&attachment, SlotSaves::ATTACH, &transport, drop_temporary);
+            let saved = update_slots(&attachment, SlotSaves::ATTACH, &transport, change);
             saved.await.map_err(not_saved)
         }))
     }

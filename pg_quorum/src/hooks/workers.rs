@@ -5,7 +5,7 @@ use pgrx::pg_guard;
 use pgrx::pg_sys;
 
 use super::smgr;
-use crate::pg::process::postmaster_death;
+use crate::pg::process::{one_shot_workers, postmaster_death};
 use crate::pg::{report, server};
 use crate::{shared, workers};
 
@@ -14,7 +14,10 @@ use crate::{shared, workers};
 pub extern "C-unwind" fn pg_quorum_link_main(_argument: pg_sys::Datum) {
     report::log_panics();
     // A panic must not become an ERROR: the worker would end with status 1, without a crash restart.
-    let outcome = std::panic::catch_unwind(crate::link::run);
+    let outcome = std::panic::catch_unwind(|| {
+        one_shot_workers::revive();
+        crate::link::run();
+    });
     if outcome.is_err() {
         server::crash();
     }

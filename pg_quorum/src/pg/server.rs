@@ -184,3 +184,14 @@ pub fn is_autovacuum_worker() -> bool {
     // SAFETY: a plain variable of this process.
     unsafe { pg_sys::MyBackendType == pg_sys::BackendType::B_AUTOVAC_WORKER }
 }
+
+/// Asks a logical walsender to end when its client has confirmed everything, as a shutdown does. Ignores other processes.
+pub fn finish_walsender(pid: i32) {
+    if walsenders().iter().any(|(walsender, _)| *walsender == pid) {
+        Sessions {
+            ordinary: 0,
+            replication: vec![pid],
+        }
+        .end_replication();
+    }
+}

@@ -19,6 +19,7 @@ pub struct SharedSuccession {
     needs_lease: AtomicBool,
     is_changing_role: AtomicBool,
     is_promotion_requested: AtomicBool,
+    is_slot_save_pending: AtomicBool,
     commit_lag_us: AtomicU64,
     connection_attempts: AtomicU32,
     servers: SharedText<LIST_BYTES>,
@@ -72,6 +73,15 @@ impl SharedSuccession {
 
     pub fn set_changing_role(&self) {
         self.is_changing_role.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether a handover is waiting for the logical slots to be saved.
+    pub fn is_slot_save_pending(&self) -> bool {
+        self.is_slot_save_pending.load(Ordering::Acquire)
+    }
+
+    pub fn set_slot_save_pending(&self, is_pending: bool) {
+        self.is_slot_save_pending.store(is_pending, Ordering::Release);
     }
 
     pub fn request_promotion(&self) {

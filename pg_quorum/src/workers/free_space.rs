@@ -10,7 +10,7 @@ use super::light_checkpoints::LightCheckpoints;
 use crate::local::free_space;
 use crate::pg::process::worker;
 use crate::pg::server;
-use crate::pg::xlog::wal;
+use crate::pg::xlog::{slots, wal};
 use crate::settings;
 use crate::shared::{self, SharedState};
 
@@ -34,6 +34,10 @@ pub fn run() {
         if state.succession.is_changing_role() {
             // A handover waits for the commits that have not waited themselves.
             wal::flush_inserted();
+            if state.succession.is_slot_save_pending() {
+                slots::save_logical();
+                state.succession.set_slot_save_pending(false);
+            }
             continue;
         }
         if !is_log_behind(state) {

@@ -27,6 +27,18 @@ pub struct SlotState {
 }
 
 impl SlotState {
+    /// Makes a physical slot one that has never been used, without `xmin`, `catalog_xmin` and `restart_lsn`. Returns false, and
+    /// changes nothing, for any other file.
+    pub fn release_physical(file: &mut [u8]) -> bool {
+        if SlotState::parse(file).is_none_or(|state| state.is_logical) {
+            return false;
+        }
+        file[88..104].fill(0);
+        let checksum = crc32c::crc32c(&file[8..]);
+        file[4..8].copy_from_slice(&checksum.to_le_bytes());
+        true
+    }
+
     /// Returns `None` if the bytes are not an intact state file.
     pub fn parse(file: &[u8]) -> Option<SlotState> {
         let file: &[u8; FILE_BYTES] = file.try_into().ok()?;

@@ -1,7 +1,7 @@
 //! The writer's side of a planned failover.
 //!
 //! ```text
-//!  refuse new work ─▶ end the sessions ─▶ all their WAL is durable ─▶ give the lease up ─▶ wait for the successor
+//!  refuse new work ─▶ end the sessions ─▶ their WAL is durable ─▶ save logical slots ─▶ give the lease up ─▶ wait for the successor
 //! ```
 //!
 //! Commits in flight complete, and so do those that did not wait (`synchronous_commit = off`). Each wait has a limit. If no
@@ -15,7 +15,7 @@ use types::Lsn;
 use super::lease::LeaseKeeper;
 use super::role;
 use crate::pg::server;
-use crate::pg::xlog::wal;
+use crate::pg::xlog::{slots, wal};
 use crate::shared::{self, SharedState};
 
 /// How often to check the progress.
@@ -25,6 +25,8 @@ pub const POLL: Duration = Duration::from_millis(2);
 const STATEMENTS_GRACE: Duration = Duration::from_millis(100);
 /// How long to wait for sessions to end. Those that are left get no more acknowledgements.
 const SESSIONS_PATIENCE: Duration = Duration::from_millis(500);
+/// How long to wait for the consumers of logical slots to confirm what they have received.
+const CONSUMERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait in all before giving the lease up.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
 /// How long to wait in all for the successor to have the volume, and how often to check.
@@ -40,6 +42,9 @@ pub struct Handover {
     sessions: Option<Vec<i32>>,
     /// The end of the sessions' WAL, once they have ended.
     log_end: Option<Lsn>,
+    /// When logical walsenders were asked to finish.
+    consumers_asked_at: Option<Instant>,
+    has_requested_save: bool,
 }
 
 impl Handover {
@@ -55,6 +60,8 @@ impl Handover {
             began: Instant::now(),
             sessions: None,
             log_end: None,
+            consumers_asked_at: None,
+            has_requested_save: false,
         }
     }
 
@@ -70,7 +77,26 @@ impl Handover {
         let log_end = *self.log_end.get_or_insert_with(wal::inserted_end);
         // The link worker itself must not write WAL.
         self.state.free_space_worker.latch.wake();
-        self.state.vdl() >= log_end || self.began.elapsed() >= DRAIN_PATIENCE
+        self.state.vdl() >= log_end && self.save_slots() || self.began.elapsed() >= DRAIN_PATIENCE
+    }
+
+    /// Takes the next step towards saving the positions of logical slots. Returns true when they are in the volume.
+    fn save_slots(&mut self) -> bool {
+        let logical = || slots::persistent().filter(|slot| slot.is_logical);
+        let users = || logical().filter_map(|slot| slot.user);
+        let asked_at = self.consumers_asked_at.get_or_insert_with(|| {
+            users().for_each(server::finish_walsender);
+            Instant::now()
+        });
+        if users().next().is_some() && asked_at.elapsed() < CONSUMERS_TIMEOUT {
+            return false;
+        }
+        if !std::mem::replace(&mut self.has_requested_save, true) {
+            self.state
+                .succession
+                .set_slot_save_pending(logical().next().is_some());
+        }
+        !self.state.succession.is_slot_save_pending()
     }
 
     /// Gives the lease up, and leaves the role of the writer.

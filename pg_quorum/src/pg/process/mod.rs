@@ -2,5 +2,6 @@
 
 pub mod fork;
 pub mod listeners;
+pub mod one_shot_workers;
 pub mod postmaster_death;
 pub mod worker;

@@ -49,3 +49,9 @@ pub unsafe fn abort_buffer_io() {}
 pub fn is_promote_trigger(_path: &CStr) -> bool {
     false
 }
+
+/// Saves the replication slots that are marked as changed.
+pub fn save_changed_slots() {
+    // SAFETY: on the main thread of a process with shared memory. A failure is only logged.
+    unsafe { pg_sys::CheckPointReplicationSlots(false) }
+}

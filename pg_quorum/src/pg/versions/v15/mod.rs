@@ -84,3 +84,9 @@ pub unsafe fn resolve_conflict(horizon: pg_sys::TransactionId, _is_catalog: bool
     // SAFETY: guaranteed by the caller.
     unsafe { pg_sys::ResolveRecoveryConflictWithSnapshot(horizon, node) }
 }
+
+/// Saves the replication slots that are marked as changed.
+pub fn save_changed_slots() {
+    // SAFETY: on the main thread of a process with shared memory. A failure is only logged.
+    unsafe { pg_sys::CheckPointReplicationSlots() }
+}
