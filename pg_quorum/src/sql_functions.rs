@@ -4,13 +4,14 @@ use std::time::{Duration, Instant};
 
 use pgrx::datum::Interval;
 use pgrx::iter::TableIterator;
-use pgrx::pg_sys::Oid;
+use pgrx::pg_sys::{self, Oid};
 use pgrx::{name, pg_extern};
 use quorum::succession::ServerReport;
 use types::{BLOCK_SIZE, Lsn};
 
 use crate::local::{cache_files, presence_file, prewarm as pg_prewarm};
 use crate::pg::config;
+use crate::pg::session::snapshot;
 use crate::shared::{self, Histogram, LinkState};
 
 /// SQL declares it `pg_lsn`, which has the same datum.
@@ -32,10 +33,19 @@ fn durable_lsn() -> PgLsn {
 
 /// Waits until everything below `lsn` is durable. Returns false if `timeout` was over first, and null for a null LSN.
 #[pg_extern]
-fn wait_for_lsn(lsn: Option<PgLsn>, timeout: Option<Interval>) -> Option<bool> {
+#[allow(unsafe_code)] // passes PostgreSQL's pointer on
+fn wait_for_lsn(
+    lsn: Option<PgLsn>,
+    timeout: Option<Interval>,
+    call: pg_sys::FunctionCallInfo,
+) -> Option<bool> {
     let micros = timeout.map(|timeout| u64::try_from(timeout.as_micros()).unwrap_or(0));
     let deadline = micros.and_then(|micros| Instant::now().checked_add(Duration::from_micros(micros)));
     let end = config::wal_layout().end_of_records_below(Lsn(lsn?.cast_unsigned()));
+    if shared::state().is_replica() && shared::state().vdl() < end {
+        // SAFETY: this function's own call, and it only waits.
+        unsafe { snapshot::release_if_unused(call) }
+    }
     Some(shared::wait_until_durable(end, deadline))
 }
 

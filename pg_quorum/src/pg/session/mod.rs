@@ -4,5 +4,6 @@ pub mod interrupts;
 pub mod locks;
 pub mod nodes;
 pub mod session_signal;
+pub mod snapshot;
 pub mod transactions;
 pub mod wait_event;

@@ -99,3 +99,18 @@ pub unsafe fn has_session(process: *const pg_sys::PGPROC) -> bool {
             || local_xid(process) != 0
     }
 }
+
+/// Locks and publishes a virtual transaction ID, as `StartTransaction` (xact.c) does.
+///
+/// # Safety
+/// This process must be a session that holds the lock of no such ID.
+pub unsafe fn begin_virtual_transaction(local_xid: u32) {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        pg_sys::VirtualXactLockTableInsert(pg_sys::VirtualTransactionId {
+            procNumber: (*pg_sys::MyProc).vxid.procNumber,
+            localTransactionId: local_xid,
+        });
+        (*pg_sys::MyProc).vxid.lxid = local_xid;
+    }
+}

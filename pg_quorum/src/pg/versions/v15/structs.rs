@@ -89,3 +89,18 @@ pub unsafe fn has_session(process: *const pg_sys::PGPROC) -> bool {
     // SAFETY: guaranteed by the caller.
     unsafe { (&raw const (*process).backendId).read_volatile() != NO_PROCESS }
 }
+
+/// Locks and publishes a virtual transaction ID, as `StartTransaction` (xact.c) does.
+///
+/// # Safety
+/// This process must be a session that holds the lock of no such ID.
+pub unsafe fn begin_virtual_transaction(local_xid: u32) {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        pg_sys::VirtualXactLockTableInsert(pg_sys::VirtualTransactionId {
+            backendId: (*pg_sys::MyProc).backendId,
+            localTransactionId: local_xid,
+        });
+        (*pg_sys::MyProc).lxid = local_xid;
+    }
+}
