@@ -195,3 +195,12 @@ pub fn finish_walsender(pid: i32) {
         .end_replication();
     }
 }
+
+/// Whether the postmaster is stopped by a signal or a debugger, or waits for a disk (proc_pid_stat(5)).
+pub fn is_postmaster_blocked() -> bool {
+    let path = format!("/proc/{}/stat", std::os::unix::process::parent_id());
+    let status = std::fs::read_to_string(path).unwrap_or_default();
+    status
+        .rsplit_once(") ")
+        .is_some_and(|(_, fields)| fields.starts_with(['T', 't', 'D']))
+}

@@ -23,6 +23,7 @@ use crate::link::pacing::commit_delay::{CommitDelay, Expected};
 use crate::link::reading::read_point::ReadPoints;
 use crate::link::succession::handover::{self, Handover};
 use crate::link::succession::lease::LeaseKeeper;
+use crate::link::succession::resignation::Resignation;
 use crate::link::watching::backends_rounds::BackendsRounds;
 use crate::link::watching::lost_writes::{self, LostWrites};
 use crate::link::watching::quorum_watch::{QuorumWatch, Undurable};
@@ -80,6 +81,7 @@ pub struct Worker {
     renewal: Option<renewal::Renewal>,
     lease: LeaseKeeper,
     handover: Option<Handover>,
+    resignation: Resignation,
     quorum_watch: QuorumWatch,
     segment_watch: SegmentWatch,
     zone_watch: ZoneWatch,
@@ -171,6 +173,7 @@ impl Worker {
             wal,
             lease: LeaseKeeper::start(state, epochs.subscribe(), settings.transport.clone())?,
             handover: None,
+            resignation: Resignation::default(),
             settings,
             epochs,
             renewal: None,
@@ -394,9 +397,11 @@ impl Worker {
 
     fn tick(&mut self, now: Instant) {
         self.lease.confirm(now);
+        self.resignation
+            .look(self.state, &self.epochs.borrow(), &self.settings.transport);
         if self.handover.is_none()
             && let Some(successor) = self.lease.successor()
-            && !server::is_stopping()
+            && !(server::is_stopping() && self.resignation.hasten_stop())
         {
             self.handover = Some(Handover::begin(self.state, successor));
         }

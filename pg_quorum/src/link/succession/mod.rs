@@ -2,6 +2,7 @@
 //!
 //! * [`lease`]: a writer renews its lease
 //! * [`handover`]: a writer gives the volume to a replica that has asked for it
+//! * [`resignation`]: a writer that accepts no clients asks a replica to take over
 //! * [`candidacy`]: a replica announces itself, and decides when to take the volume
 //! * `upstream`: a replica gets its log from the current writer
 //! * `self_check`: a replica finds out whether it is fit to take over
@@ -12,6 +13,7 @@ pub mod candidacy;
 pub mod handover;
 mod lag;
 pub mod lease;
+pub mod resignation;
 pub mod role;
 mod self_check;
 mod upstream;
