@@ -7,7 +7,7 @@
 use std::ffi::{CStr, CString, c_char};
 use std::sync::OnceLock;
 
-use pgrx::{PgSqlErrorCode, pg_guard, pg_sys};
+use pgrx::{PgLogLevel, PgSqlErrorCode, pg_guard, pg_sys};
 
 use super::versions;
 use crate::os::patch::Patch;
@@ -97,7 +97,7 @@ unsafe extern "C-unwind" fn on_log(report: *mut pg_sys::ErrorData) {
     // SAFETY: PostgreSQL passes a live report, whose message is a C string or null. The argument is passed on.
     unsafe {
         let is_ordered = (*report).sqlerrcode == PgSqlErrorCode::ERRCODE_ADMIN_SHUTDOWN as i32;
-        if (*report).elevel >= pg_sys::ERROR.cast_signed() && !is_ordered && !(*report).message.is_null() {
+        if (*report).elevel >= PgLogLevel::ERROR as i32 && !is_ordered && !(*report).message.is_null() {
             let message = CStr::from_ptr((*report).message).to_string_lossy();
             shared::state()
                 .log_source

@@ -72,7 +72,7 @@ pub fn check_record(state: &SharedState, record: Fingerprint, is_commit: impl Fn
         _ => {}
     }
     if next_expected(state, record) != Some(record) {
-        reject(state, record, "is not the volume's");
+        reject(state, record);
     }
     if let Trust::AfterCommitFrom(from) = trust
         && is_streamed
@@ -112,10 +112,12 @@ fn wait_for_log(state: &SharedState, record: Fingerprint) -> VecDeque<Fingerprin
             .is::<StateError>()
             .then(|| unreadable_since.unwrap_or_else(Instant::now));
         if unreadable_since.is_some_and(|since| since.elapsed() >= UNREADABLE_TIMEOUT) {
-            reject(
+            attach_again(
                 state,
-                record,
-                &format!("cannot be compared with the volume's: {error}"),
+                &format!(
+                    "the log at {} cannot be compared with the volume's: {error}",
+                    record.start
+                ),
             );
         }
         if began.elapsed() >= REPORT_AFTER {
@@ -183,9 +185,9 @@ async fn read_fingerprints(
     Ok(fingerprints)
 }
 
-fn reject(state: &SharedState, record: Fingerprint, problem: &str) -> ! {
+fn reject(state: &SharedState, record: Fingerprint) -> ! {
     let reason = format!(
-        "the log that this replica has received at {} {problem}",
+        "the log that this replica has received at {} is not the volume's",
         record.start
     );
     // The attach has just written this part, so another attach would end in the same way.
@@ -196,7 +198,11 @@ fn reject(state: &SharedState, record: Fingerprint, problem: &str) -> ! {
             )
         });
     }
-    state.log_source.reject(&reason);
+    attach_again(state, &reason)
+}
+
+fn attach_again(state: &SharedState, reason: &str) -> ! {
+    state.log_source.reject(reason);
     loop {
         sleep_or_stop(state, INTERRUPT_POLL);
     }

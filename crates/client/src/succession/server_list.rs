@@ -41,7 +41,7 @@ impl ServerList {
     /// # Errors
     /// No write quorum answers.
     pub async fn servers(&self) -> Result<Vec<ServerReport>, NoQuorum> {
-        self.ask(async |node, context| {
+        self.ask(|node, context| async move {
             let request = v1::GetOutlookRequest {
                 context: Some(context),
             };
@@ -55,7 +55,7 @@ impl ServerList {
     /// # Errors
     /// No write quorum has accepted the order. The replica may get it all the same.
     pub async fn order_handover(&self, successor: ComputeId) -> Result<(), NoQuorum> {
-        let ordering = self.ask(async |node, context| {
+        let ordering = self.ask(|node, context| async move {
             let request = v1::OrderHandoverRequest {
                 context: Some(context),
                 successor: uuid_to_wire(successor.0),
@@ -66,20 +66,16 @@ impl ServerList {
     }
 
     /// Calls all segments, and returns the servers that the first write quorum lists.
-    async fn ask(
+    async fn ask<F: Future<Output = Result<Outlook, CallError>>>(
         &self,
-        call: impl AsyncFn(&NodeClient, v1::Context) -> Result<Outlook, CallError>,
+        call: impl Fn(NodeClient, v1::Context) -> F,
     ) -> Result<Vec<ServerReport>, NoQuorum> {
-        let call = &call;
         let members = self.attachment.membership.members.iter().zip(&self.nodes);
-        let mut answers: FuturesUnordered<_> = members
-            .map(|(member, node)| async move {
-                (
-                    member,
-                    call(node, self.attachment.context(member.segment).into()).await,
-                )
-            })
-            .collect();
+        let mut answers = FuturesUnordered::new();
+        for (member, node) in members {
+            let answer = call(node.clone(), self.attachment.context(member.segment).into());
+            answers.push(async move { (member, answer.await) });
+        }
         // The answers count as of one moment.
         let moment = Monotonic::default();
         let mut outlooks = Outlooks::new(self.attachment.quorum());

@@ -28,7 +28,9 @@ pub struct Resignation {
 impl Resignation {
     /// Orders the best replica to take over if that is due. Must be called several times a second, on the link worker's runtime.
     pub fn look(&mut self, state: &SharedState, attachment: &Attachment, transport: &Transport) {
-        let Some((reason, timeout)) = state.succession.needs_lease().then(why_closed).flatten() else {
+        // A writer that wakes from a pause may have a successor already.
+        let has_lease = state.succession.needs_lease() && !state.succession.is_lease_in_doubt();
+        let Some((reason, timeout)) = has_lease.then(why_closed).flatten() else {
             self.closed_since = None;
             return;
         };
