@@ -136,6 +136,12 @@ fn sql_the_tool_and_metrics_show_the_replicas() {
     wait_for("the node has the replica's metrics", PATIENCE, || {
         let text = scrape(&metrics);
         text.contains(&format!("pg_quorum_replica_priority{{{labels}}} 7"))
+            && ["pg_quorum_writer_alive{", "pg_quorum_fit_successors{"]
+                .iter()
+                .all(|name| {
+                    text.lines()
+                        .any(|line| line.starts_with(name) && line.ends_with(" 1"))
+                })
             && text.contains(&format!("pg_quorum_replica_state{{{labels},state=\"paused\"}} 1"))
     });
     sql::execute(&mut reader, "SELECT pg_wal_replay_resume()");

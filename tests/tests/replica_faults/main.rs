@@ -1,0 +1,11 @@
+//! Replicas in ordinary operation that goes wrong: forks of the volume, unequal settings, and writers that do not finish stopping.
+
+mod fitness;
+mod foreign_log;
+mod giving_way;
+#[expect(dead_code, reason = "the suite `failovers` uses the rest")]
+#[path = "../failovers/group.rs"]
+mod group;
+mod new_role;
+mod read_your_writes;
+mod servers;
