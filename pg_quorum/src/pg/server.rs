@@ -184,3 +184,23 @@ pub fn is_autovacuum_worker() -> bool {
     // SAFETY: a plain variable of this process.
     unsafe { pg_sys::MyBackendType == pg_sys::BackendType::B_AUTOVAC_WORKER }
 }
+
+/// Asks a logical walsender to end when its client has confirmed everything, as a shutdown does. Ignores other processes.
+pub fn finish_walsender(pid: i32) {
+    if walsenders().iter().any(|(walsender, _)| *walsender == pid) {
+        Sessions {
+            ordinary: 0,
+            replication: vec![pid],
+        }
+        .end_replication();
+    }
+}
+
+/// Whether the postmaster is stopped by a signal or a debugger, or waits for a disk (proc_pid_stat(5)).
+pub fn is_postmaster_blocked() -> bool {
+    let path = format!("/proc/{}/stat", std::os::unix::process::parent_id());
+    let status = std::fs::read_to_string(path).unwrap_or_default();
+    status
+        .rsplit_once(") ")
+        .is_some_and(|(_, fields)| fields.starts_with(['T', 't', 'D']))
+}
