@@ -7,6 +7,8 @@
 //!  sectors  |        |        |        |
 //!  written  [ earlier| new bytes    |00]      the earlier bytes are written again, unchanged
 //! ```
+//! These are physical sectors. For a smaller write, the drive would read and rewrite the sector around it.
+//!
 //! Reads still go through the cache. The kernel drops its pages of the written range before and after a direct write.
 //! Read-ahead is off meanwhile, because it would fetch the old content of a recycled file, only for the next appends to drop it.
 
@@ -14,6 +16,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
 
 use rustix::fs::{Advice, AtFlags, StatxFlags};
 
@@ -80,6 +83,7 @@ impl DirectFile {
         {
             return None;
         }
+        let device = format!("/sys/dev/block/{}:{}", facts.stx_dev_major, facts.stx_dev_minor);
         // This is the same file, even if it has been renamed.
         let path = format!("/proc/self/fd/{}", cached.as_raw_fd());
         let file = OpenOptions::new()
@@ -88,7 +92,7 @@ impl DirectFile {
             .open(path);
         Some(DirectFile {
             file: file.ok()?,
-            sector_bytes: alignments[0],
+            sector_bytes: physical_sector_bytes(Path::new(&device)).clamp(alignments[0], MOST_SECTOR_BYTES),
             last: None,
         })
     }
@@ -110,6 +114,14 @@ impl DirectFile {
         self.last = Some((offset + bytes.len() as u64, in_last_sector.to_vec()));
         Ok(())
     }
+}
+
+/// Returns the physical sector size of a disk or partition, given its directory in sysfs. Without one, it assumes the largest.
+fn physical_sector_bytes(device: &Path) -> usize {
+    let read = |queue| std::fs::read_to_string(device.join(queue).join("physical_block_size")).ok();
+    let text = read("queue").or_else(|| read("../queue"));
+    text.and_then(|text| text.trim().parse().ok())
+        .unwrap_or(MOST_SECTOR_BYTES)
 }
 
 #[cfg(test)]
@@ -161,6 +173,20 @@ mod tests {
                 prop_assert_eq!(&found, &expected);
             }
         }
+    }
+
+    #[test]
+    fn a_partition_has_the_physical_sectors_of_its_disk() {
+        let disk = directory();
+        let [queue, partition] = ["queue", "sda1"].map(|name| disk.path().join(name));
+        std::fs::create_dir(&queue).unwrap();
+        std::fs::create_dir(&partition).unwrap();
+        assert_eq!(super::physical_sector_bytes(&partition), 4096);
+        std::fs::write(queue.join("physical_block_size"), "512\n").unwrap();
+        assert_eq!(
+            [disk.path(), &partition].map(super::physical_sector_bytes),
+            [512; 2]
+        );
     }
 
     /// Returns how many bytes this thread has read from disks.

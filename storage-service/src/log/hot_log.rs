@@ -9,8 +9,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,7 @@ use types::{Epoch, History, Lsn, SegmentId};
 use wal::{WalLayout, split_run};
 
 use super::frame::{ChecksumSeed, FILE_HEADER_BYTES, FileHeader, Frame};
+use super::lost_tail;
 use super::mend::Hole;
 use super::preallocation::{Preallocation, write_zeros};
 use super::read::Hints;
@@ -210,6 +212,10 @@ pub struct HotLog {
     last_file: Mutex<Preallocation>,
     /// Whether a trimmed file waits to become the next one. Held while that file is reused or removed, and locked last.
     pub(super) has_recycled: Mutex<bool>,
+    /// Whether the directory has the note of a lost tail.
+    pub(super) is_tail_lost: AtomicBool,
+    /// Whether recovery has stopped at damage, so that there may be frames and files after the known ones.
+    is_partly_read: bool,
     observer: OnceLock<Weak<dyn LogObserver>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     pub counters: LogCounters,
@@ -221,18 +227,33 @@ impl HotLog {
     /// # Errors
     /// The directory or a file cannot be read. Damage is not an error: it is reported in [`Recovered`].
     pub fn open(open: OpenLog) -> Result<(Arc<HotLog>, Recovered), LogError> {
+        HotLog::open_needed(open, Lsn::INVALID..Lsn::INVALID)
+    }
+
+    /// Like [`HotLog::open`], but does not read the files before `needed`, unless the rest is damaged or ends too early. Their
+    /// readers and the scrub verify them.
+    ///
+    /// # Errors
+    /// As for [`HotLog::open`].
+    pub fn open_needed(open: OpenLog, needed: Range<Lsn>) -> Result<(Arc<HotLog>, Recovered), LogError> {
         let dir_error = |source| LogError::Io {
             path: open.dir.clone(),
             source,
         };
         open.disk.create_dir_all(&open.dir).map_err(dir_error)?;
         remove_recycled(&*open.disk, &open.dir).map_err(dir_error)?;
+        let scan_from = |lsn| recover::scan(&*open.disk, &open.dir, open.segment, &open.history, lsn);
+        let mut scan = scan_from(needed.start)?;
+        if needed.start.is_valid() && (scan.found.damage.is_some() || scan.found.scl < needed.end) {
+            scan = scan_from(Lsn::INVALID)?;
+        }
+        let is_tail_lost = lost_tail::is_noted(&*open.disk, &open.dir).map_err(dir_error)?;
         let Scan {
             files,
             places,
             holes,
             mut found,
-        } = recover::scan(&*open.disk, &open.dir, open.segment, &open.history)?;
+        } = scan;
         if open.layout.is_some() && files.is_empty() && found.damage.is_none() {
             found.damage = Some(format!("{} has no log files", open.dir.display()));
         }
@@ -270,6 +291,8 @@ impl HotLog {
             holds: Mutex::default(),
             last_file: Mutex::default(),
             has_recycled: Mutex::new(false),
+            is_tail_lost: AtomicBool::new(is_tail_lost),
+            is_partly_read: found.damage.is_some(),
             observer: OnceLock::new(),
             thread: Mutex::new(None),
             counters: LogCounters::default(),
@@ -458,6 +481,11 @@ impl HotLog {
         self.queue.lock().failed == Some(WriteFailure::NoSpace)
     }
 
+    /// Whether the log has neither known damage nor a failed write.
+    pub(super) fn is_sound(&self) -> bool {
+        !self.is_partly_read && self.holes().is_empty() && self.queue.lock().failed.is_none()
+    }
+
     /// Throws everything away.
     ///
     /// # Errors
@@ -466,6 +494,7 @@ impl HotLog {
         self.drain();
         let _files = self.holds.lock();
         self.drop_recycled()?;
+        self.set_tail_lost(false)?;
         self.holes.lock().clear();
         let mut queue = self.queue.lock();
         let mut contents = self.contents.write();
@@ -776,6 +805,7 @@ pub(super) fn create_file(
         file,
         path: path.into(),
         seed: header.seed,
+        begun_at,
         bytes: FILE_HEADER_BYTES as u64,
         allocated: FILE_HEADER_BYTES as u64,
     })

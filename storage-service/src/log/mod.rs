@@ -5,6 +5,7 @@
 //! * `preallocation`: zeros after the last frame
 //! * `recover`: which parts of the files count after a restart, and which are damaged
 //! * `mend`: repair of damaged places with peers' records
+//! * `lost_tail`: the note that the log may have been longer
 //! * `read`: records in LSN order, single records, runs for peers
 //! * `recycle`: trimmed files as new ones
 //! * `share`: files that are shared with clones
@@ -15,6 +16,7 @@
 
 pub mod frame;
 mod hot_log;
+mod lost_tail;
 mod mend;
 mod preallocation;
 mod read;

@@ -131,7 +131,14 @@ impl Walk {
                     place.offset
                 ))
             };
-            let header = FrameHeader::parse(&bytes).ok_or_else(wrong)?;
+            let Some(header) = FrameHeader::parse(&bytes) else {
+                if bytes.iter().any(|byte| *byte != 0) {
+                    return Err(wrong());
+                }
+                // The frames of this file end here. If records are missing, the next file shows it.
+                self.place.offset = file.bytes;
+                continue;
+            };
             if header.frame_bytes as u64 > file.bytes - place.offset {
                 return Err(wrong());
             }

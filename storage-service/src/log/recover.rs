@@ -15,7 +15,8 @@
 //! damaged place is a hole and not a torn tail if a later frame was written after this place had been synced. Every
 //! other file was synced completely before the next one was begun.
 //!
-//! A damaged frame is a hole: the log continues after it, and its records are fetched from a peer (see `mend`).
+//! A damaged frame is a hole: the log continues after it, and its records are fetched from a peer (see `mend`). If the disk
+//! cannot read a part of the last file, the end of the log is unknown (see `lost_tail`).
 //!
 //! Intact frames at the end may have been written but not synced when the process was killed. They may be only in the
 //! kernel's memory, or a failed sync may have lost them without a trace. The last group of frames is therefore written
@@ -29,10 +30,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use types::{History, Lsn, SegmentId};
 
-use super::frame::{ChecksumSeed, FILE_HEADER_BYTES, FileHeader, FileHeaderError, Frame, FrameHeader};
+use super::frame::{
+    ChecksumSeed, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, FileHeaderError, Frame, FrameHeader,
+};
+use super::lost_tail;
 use super::mend::Hole;
 use super::share::{INHERITED, first_own_file, unshare};
-use crate::disk::{Disk, DiskFile, read_around_bad_blocks};
+use crate::disk::{Disk, DiskFile, is_unreadable, read_around_bad_blocks};
 
 /// The log cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +69,10 @@ pub(super) struct LogFile {
     pub file: Arc<dyn DiskFile>,
     pub path: Arc<Path>,
     pub seed: ChecksumSeed,
-    /// Length of the header and the frames, which are all synced.
+    /// End of the log when the file was begun.
+    pub begun_at: Lsn,
+    /// Length of the header and the frames, which are all synced. For a file that recovery has skipped, this includes any
+    /// zeros after them.
     pub bytes: u64,
     /// Length of the file. After the frames there may be zeros, or the earlier content of a recycled file.
     pub allocated: u64,
@@ -122,12 +129,13 @@ struct Scanner<'a> {
     group_begin: usize,
 }
 
-/// Reads the whole log and cuts off a torn tail.
+/// Reads the log, except for the files that end at or below `needed_from`, and cuts off a torn tail.
 pub(super) fn scan(
     disk: &dyn Disk,
     dir: &Path,
     segment: SegmentId,
     history: &History,
+    needed_from: Lsn,
 ) -> Result<Scan, LogError> {
     let io_error = |path: &Path| {
         let path = path.to_owned();
@@ -148,6 +156,9 @@ pub(super) fn scan(
         }
         let mut file = disk.open(&path, false).map_err(io_error(&path))?;
         let is_last = index + 1 == numbers.len();
+        if !is_last && needed_from.is_valid() && scanner.skip_file(disk, dir, number, needed_from).is_some() {
+            continue;
+        }
         if is_last && disk.is_linked(&path).map_err(io_error(&path))? {
             // The files after it were lost.
             unshare(disk, &path, &mut file).map_err(io_error(&path))?;
@@ -281,6 +292,48 @@ impl Scanner<'_> {
         self.scan.found.damage.get_or_insert(message);
     }
 
+    /// Adds a closed file without reading it, if the next one begins at or below `needed_from`. Returns `None` if the file has to be
+    /// read, as it has after anything unusual.
+    fn skip_file(&mut self, disk: &dyn Disk, dir: &Path, number: u64, needed_from: Lsn) -> Option<()> {
+        let (file, next) = (self.peek(disk, dir, number)?, self.peek(disk, dir, number + 1)?);
+        let continues = self.open_hole.is_none() && self.cursor.is_none_or(|cursor| cursor == file.begun_at);
+        if !continues || next.begun_at <= file.begun_at || next.begun_at > needed_from {
+            return None;
+        }
+        let place = FramePlace {
+            file: number,
+            offset: FILE_HEADER_BYTES as u64,
+        };
+        self.scan.places.insert(file.begun_at, place);
+        self.scan.files.insert(number, file);
+        self.cursor = Some(next.begun_at);
+        Some(())
+    }
+
+    /// Opens a file of this log whose first frame counts from where the file was begun. Only their two headers are read.
+    fn peek(&self, disk: &dyn Disk, dir: &Path, number: u64) -> Option<LogFile> {
+        let path = file_path(dir, number);
+        let file = disk.open(&path, false).ok()?;
+        let mut head = [0; FILE_HEADER_BYTES + FRAME_HEADER_BYTES];
+        file.read_at(&mut head, 0).ok()?;
+        let header = FileHeader::from_bytes(head.first_chunk()?).ok()?;
+        let frame = FrameHeader::parse(&head[FILE_HEADER_BYTES..])?;
+        counts_until(self.history, &frame)?;
+        let bytes = file.size().ok()?;
+        (self.is_ours(&header, number) && frame.previous_end == header.begun_at).then(|| LogFile {
+            file,
+            path: path.into(),
+            seed: header.seed,
+            begun_at: header.begun_at,
+            bytes,
+            allocated: bytes,
+        })
+    }
+
+    fn is_ours(&self, header: &FileHeader, number: u64) -> bool {
+        (header.segment == self.segment || number < self.first_own_file) && header.number == number
+    }
+
     /// Reads one file. Returns false if the file does not even have a header, because it was just being created.
     fn read_file(
         &mut self,
@@ -290,7 +343,11 @@ impl Scanner<'_> {
         path: &Path,
         is_last: bool,
     ) -> io::Result<bool> {
-        let content = Bytes::from(read_around_bad_blocks(&**file)?);
+        let (content, has_bad_blocks) = read_whole(&**file)?;
+        let is_end_unknown = is_last && has_bad_blocks;
+        if is_end_unknown && let Some(dir) = path.parent() {
+            lost_tail::note(disk, dir)?;
+        }
         let header = match content.first_chunk::<FILE_HEADER_BYTES>() {
             Some(bytes) => match FileHeader::from_bytes(bytes) {
                 Err(FileHeaderError::Magic | FileHeaderError::Checksum)
@@ -303,11 +360,8 @@ impl Scanner<'_> {
             },
             None => Err("it is shorter than a file header".to_owned()),
         };
-        let is_inherited = number < self.first_own_file;
         let header = match header {
-            Ok(header) if (header.segment == self.segment || is_inherited) && header.number == number => {
-                header
-            }
+            Ok(header) if self.is_ours(&header, number) => header,
             Ok(_) => {
                 self.damage(format!("{} belongs to another log", path.display()));
                 return Ok(true);
@@ -325,6 +379,10 @@ impl Scanner<'_> {
         let bytes = self.read_frames(number, &content, header.seed, path, !is_last);
         self.cut_torn_tail(&content, bytes, file)?;
         if is_last && self.scan.found.damage.is_none() {
+            if is_end_unknown {
+                // A bad block reads as zeros, but cannot be appended to.
+                file.set_len(bytes as u64)?;
+            }
             let from = self.group_begin.min(bytes);
             file.write_at(&content[from..bytes], from as u64)?;
             file.sync()?;
@@ -335,6 +393,7 @@ impl Scanner<'_> {
                 file: Arc::clone(file),
                 path: path.into(),
                 seed: header.seed,
+                begun_at: header.begun_at,
                 bytes: bytes as u64,
                 allocated: file.size()?,
             },
@@ -438,6 +497,16 @@ impl Scanner<'_> {
         self.scan.found.torn_bytes = rest.len() as u64;
         file.set_len(end as u64)?;
         file.sync()
+    }
+}
+
+/// Returns a file's content, and whether the disk has failed to read a part of it.
+fn read_whole(file: &dyn DiskFile) -> io::Result<(Bytes, bool)> {
+    let mut content = vec![0; file.size()? as usize];
+    match file.read_at(&mut content, 0) {
+        Ok(filled) => Ok((Bytes::from(content).slice(..filled), false)),
+        Err(error) if is_unreadable(&error) => Ok((read_around_bad_blocks(file)?.into(), true)),
+        Err(error) => Err(error),
     }
 }
 

@@ -77,6 +77,7 @@ impl HotLog {
             file: self.disk.open(&path, false)?,
             path: path.into(),
             seed: header.seed,
+            begun_at,
             bytes: FILE_HEADER_BYTES as u64,
             allocated,
         })

@@ -5,7 +5,10 @@ use std::io;
 
 use types::Lsn;
 
-use super::hot_log::HotLog;
+use super::hot_log::{DurableLog, HotLog};
+
+/// How many epochs to retain log for that nothing needs. Each has an entry in the history, which every start sends and persists.
+const RETAINED_EPOCHS: usize = 512;
 
 /// The parts of the log that are needed: the records that end above these LSNs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +41,40 @@ struct Limits {
     has_room_for_slots: bool,
 }
 
+impl DurableLog {
+    /// Whether more than [`RETAINED_EPOCHS`] epochs have started after `lsn`.
+    fn is_long_ago(&self, lsn: Lsn) -> bool {
+        let entry = self.history.entries().iter().nth_back(RETAINED_EPOCHS);
+        entry.is_some_and(|entry| (lsn + 1..=self.scl).contains(&entry.start_lsn))
+    }
+}
+
 impl HotLog {
+    /// Returns the LSN from which recovery needs the history, or `None` if files are being removed or there are none.
+    pub fn history_needed_from(&self) -> Option<Lsn> {
+        let _files = self.holds.try_lock()?;
+        let contents = self.contents.read();
+        let begun_at = contents.files.values().map(|file| file.begun_at).min()?;
+        Some(begun_at.min(contents.begin))
+    }
+
+    /// Closes the last file if it spans many epochs, so that it can be trimmed before it is full. The caller has locked the holds.
+    fn close_file_of_many_epochs(&self) {
+        let contents = self.contents.read();
+        let is_due = contents
+            .files
+            .values()
+            .next_back()
+            .is_some_and(|last| contents.is_long_ago(last.begun_at));
+        drop(contents);
+        if is_due
+            && self.is_sound()
+            && let Err(error) = self.close_file()
+        {
+            tracing::warn!("the log could not begin a new file: {error}");
+        }
+    }
+
     /// Removes files that are not needed, oldest first, as long as the remaining files have the bytes that are to be
     /// kept. Log is kept for members only up to [`super::LogSettings::kept_bytes`], and only until the last tenth of
     /// the disk is in use. The second limit also applies to slots. On a full disk, only this node's own needs count.
@@ -56,6 +92,7 @@ impl HotLog {
         if self.disk_pressure() != DiskPressure::Low {
             self.drop_recycled()?;
         }
+        self.close_file_of_many_epochs();
         let limits = self.limits();
         let mut removed = {
             let mut contents = self.contents.write();
@@ -74,7 +111,11 @@ impl HotLog {
                 && number < kept_first
             {
                 let is_kept_for_members = number >= members_first && bytes <= limits.for_members_bytes;
-                if is_kept_for_members || bytes - file.bytes < limits.unneeded_bytes {
+                let is_old = contents
+                    .files
+                    .get(&(number + 1))
+                    .is_some_and(|next| contents.is_long_ago(next.begun_at));
+                if is_kept_for_members || (!is_old && bytes - file.bytes < limits.unneeded_bytes) {
                     break;
                 }
                 bytes -= file.bytes;

@@ -250,11 +250,7 @@ fn check_that_they_fit(segment: &Segment, derived: &Derived) {
         Some(base) if base.base != complete.base => {
             segment.set_damaged("its pages and its log are from different imports".to_owned());
         }
-        Some(_) if segment.log().scl() < derived.applied_lsn() => segment.set_damaged(format!(
-            "its log ends at {}, but its pages are as of {}",
-            segment.log().scl(),
-            derived.applied_lsn()
-        )),
+        Some(_) if segment.log().scl() < derived.applied_lsn() => segment.lose_tail(derived.applied_lsn()),
         Some(_) if begin > complete.base.lsn && begin > derived.log_floor().max(derived.applied_lsn()) => {
             derived.set_damaged(format!(
                 "the log begins at {begin}, but its pages end at {}",

@@ -68,6 +68,7 @@ impl Segment {
         for hole in self.log.holes() {
             self.mend(&hole, peers).await;
         }
+        self.mend_tail(peers).await;
     }
 
     async fn mend(&self, hole: &Hole, peers: &[(SegmentMember, PeerClient<Channel>)]) {

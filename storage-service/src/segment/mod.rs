@@ -5,7 +5,7 @@
 //!  Append ──▶ append ──▶ machine, then log queue            (one short lock)
 //!  a sync of the log ──▶ observer ──▶ machine ──▶ LogView (watch): replies, derived state, Start
 //!  catch_up: gossip, pulls        mend_log: damaged places        join: a log without a base
-//!  upkeep: metadata, trimming, a disk that was full
+//!  upkeep: metadata, trimming, a disk that was full               mend_tail: a log that has lost its end
 //! ```
 //! Invariant: no change is reported before it is persisted. To ensure this, the [`LogView`] is published only when a
 //! control request has ended.
@@ -16,9 +16,11 @@ mod archive_reports;
 pub mod catch_up;
 mod closed;
 mod control;
+mod floor_file;
 mod fork;
 mod join;
 mod mend_log;
+mod mend_tail;
 mod meta_file;
 mod orders;
 mod slots;
@@ -49,6 +51,7 @@ use crate::clock::Clock;
 use crate::disk::{Disk, is_no_space};
 use crate::log::{DiskPressure, HotLog, LogError, LogObserver, LogSettings, LogView, OpenLog};
 use catch_up::Peer;
+use floor_file::FloorFile;
 use meta_file::MetaFile;
 use slots::SlotsFile;
 
@@ -118,6 +121,7 @@ pub struct Segment {
     control_ended: Condvar,
     log: Arc<HotLog>,
     meta: MetaFile,
+    floor: FloorFile,
     slots: SlotsFile,
     pub orders: orders::Orders,
     pub archive: archive_reports::ArchiveReports,
@@ -159,14 +163,16 @@ impl Segment {
     ) -> Result<Arc<Segment>, SegmentError> {
         let (meta_file, meta) = MetaFile::open(Arc::clone(&disk), dir, &settings.node)?;
         let slots = SlotsFile::open(Arc::clone(&disk), dir);
-        let (log, found) = HotLog::open(OpenLog {
+        let floor = FloorFile::new(Arc::clone(&disk), dir);
+        let open = OpenLog {
             disk,
             dir: dir.join("log"),
             segment: meta.segment,
             history: effective_history(&meta),
             layout: meta.base.map(|complete| WalLayout::new(&complete.facts)),
             settings: settings.log,
-        })?;
+        };
+        let (log, found) = HotLog::open_needed(open, floor.load()..meta.scl)?;
         let segment = meta.segment;
         let has_base = meta.base.is_some();
         let (scl, vdl) = if has_base {
@@ -188,6 +194,9 @@ impl Segment {
         if let Some(damage) = found.damage.filter(|_| has_base) {
             machine.set_damaged(damage);
         }
+        if has_base && log.is_tail_lost() {
+            machine.lose_tail(scl);
+        }
         machine.set_holes(mend_log::describe(&log.holes()));
         if let Some(trouble) = machine.trouble() {
             tracing::error!(node = %settings.node, "the segment is damaged and does not vote: {trouble}");
@@ -206,6 +215,7 @@ impl Segment {
             control_ended: Condvar::new(),
             log,
             meta: meta_file,
+            floor,
             slots,
             orders: orders::Orders::default(),
             archive: archive_reports::ArchiveReports::default(),
@@ -309,6 +319,9 @@ impl Segment {
     pub fn stop(&self) {
         self.log.stop();
         self.refresh_meta();
+        if let Some(derived) = self.derived.get() {
+            self.floor.save(derived.log_floor().min(self.log.scl()));
+        }
     }
 
     /// Publishes the view if it has changed. During a control request it does nothing, because the request publishes

@@ -65,6 +65,8 @@ impl SegmentMachine {
         };
         let PeerReport { history, scl, vdl } = &offer.report;
         let durable = target.history.common_end(history).min(*scl).min(*vdl);
-        offer.begin.is_valid() && (offer.base.base.lsn..=durable).contains(&offer.begin)
+        offer.begin.is_valid()
+            && target.history.epoch_at(offer.begin).is_some()
+            && (offer.base.base.lsn..=durable).contains(&offer.begin)
     }
 }

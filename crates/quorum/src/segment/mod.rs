@@ -25,6 +25,7 @@ mod append;
 mod assign;
 mod join;
 mod lease;
+mod lost_tail;
 mod membership;
 mod meta;
 mod meta_format;
@@ -39,6 +40,7 @@ pub use append::{AppendAck, AppendHeader};
 pub use assign::{ANY_CLUSTER, CreateRequest};
 pub use join::LogOffer;
 pub use lease::Lease;
+pub use lost_tail::TailWitness;
 pub use meta::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
 pub use meta_format::{MetaError, VERSION as META_VERSION, decode_meta, encode_meta};
 pub use promise::{Granted, MAX_EPOCH_STEP, PromiseRequest};
@@ -119,6 +121,7 @@ pub struct SegmentMachine {
     damaged: Option<String>,
     /// Like `damaged`, but only until the log is repaired.
     has_holes: Option<String>,
+    lost_tail: Option<lost_tail::LostTail>,
     read_only: Option<String>,
 }
 
@@ -138,12 +141,6 @@ impl SegmentMachine {
             lease.renew(now);
         }
         let vdl = vdl.max(meta.vdl);
-        let damaged = (scl < meta.scl).then(|| {
-            format!(
-                "the log ends at {scl}, but it was durable up to {} when it was last recorded",
-                meta.scl
-            )
-        });
         let mut machine = SegmentMachine {
             meta,
             scl,
@@ -154,11 +151,14 @@ impl SegmentMachine {
             registry: Registry::default(),
             draining: false,
             refresh_is_due: false,
-            damaged,
+            damaged: None,
             has_holes: None,
+            lost_tail: None,
             read_only: None,
         };
-        if machine.damaged.is_none() {
+        if scl < machine.meta.scl {
+            machine.lose_tail(machine.meta.scl);
+        } else {
             machine.check();
         }
         machine.meta.vdl = machine.vdl;
@@ -229,7 +229,11 @@ impl SegmentMachine {
     }
 
     fn damage(&self) -> Option<&str> {
-        self.damaged.as_deref().or(self.has_holes.as_deref())
+        let lost_tail = self.lost_tail.as_ref().map(|lost| lost.message.as_str());
+        self.damaged
+            .as_deref()
+            .or(lost_tail)
+            .or(self.has_holes.as_deref())
     }
 
     /// Marks the log or the directory as damaged. The segment does not vote until it is repaired.
@@ -276,6 +280,7 @@ impl SegmentMachine {
         self.registry = failed.registry;
         self.damaged = failed.damaged;
         self.has_holes = failed.has_holes;
+        self.lost_tail = failed.lost_tail;
         self.read_only = failed.read_only;
         if let Some(assignment) = &failed.meta.assignment {
             self.learn_addresses(&assignment.membership);
