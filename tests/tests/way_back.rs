@@ -370,3 +370,46 @@ fn an_export_has_the_last_commit_after_the_loss_of_the_writer_a_zone_and_one_mor
         );
     }
 }
+
+/// Three nodes have a record above the VDL. For all they know, a fourth had it too, and the commit was acknowledged.
+#[test]
+fn a_standby_and_a_fetch_say_that_they_lack_the_last_commits_of_a_dead_writer() {
+    let mut cluster = Cluster::start("standby-survivors");
+    let mut client = cluster.connect();
+    sql::execute(&mut client, "CREATE TABLE a (n int); INSERT INTO a VALUES (1)");
+    let file = sql::value(&mut client, "SELECT pg_walfile_name(pg_current_wal_lsn())");
+    cluster.wait_until_caught_up();
+    (0..3).for_each(|node| cluster.kill_node(node));
+    let before = cluster.status().iter().map(|node| node.scl).max();
+    let waiting = std::thread::spawn(move || client.batch_execute("INSERT INTO a VALUES (2)"));
+    wait_for("the record arrives", Duration::from_secs(60), || {
+        Some(cluster.status()[5].scl) > before
+    });
+    cluster.burn_compute();
+    waiting.join().expect("the client").expect_err("no quorum");
+
+    let mut fetch = cluster.quorumctl();
+    let fetched = fetch
+        .args(["wal", "fetch", &file])
+        .arg(cluster.layout.root.join("segment"))
+        .output()
+        .expect("run quorumctl");
+    let mut standby = cluster.quorumctl();
+    let exported = standby
+        .args(["volume", "export", "--standby", "-D"])
+        .arg(cluster.layout.compute("standby"))
+        .output()
+        .expect("run quorumctl");
+    let said = [&fetched, &exported].map(|output| String::from_utf8_lossy(&output.stderr));
+    let is_clear =
+        |text: &str| text.contains("may have acknowledged commits") && text.contains("volume rebuild");
+    assert!(said.iter().all(|text| is_clear(text)), "{said:?}");
+    assert!(fetched.status.success() && !exported.status.success());
+    let durable = said[1].split_whitespace().last().expect("the value for --lsn");
+    export(
+        &cluster,
+        "standby",
+        cluster.server.port,
+        &["--standby", "--lsn", durable],
+    );
+}

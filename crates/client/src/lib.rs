@@ -10,6 +10,7 @@
 //! * [`renew_volume`]: gets a later epoch for the writer that holds the volume
 //! * [`Appender`]: appends the log under that epoch
 //! * [`Healer`], [`Maintenance`]: replace members under that epoch
+//! * [`RebuildPlan`]: gives a volume that has only three members left a write quorum again
 //! * [`update_slots`]: changes the volume's replication slots under that epoch
 //! * [`PageReader`], [`compute_image`], [`read_wal`], [`control_file`]: read what storage derives from the log
 //! * [`observe_volume`], [`HeldReadPoint`], [`PositionKeeper`]: read without taking the volume
@@ -33,9 +34,11 @@ mod import_pace;
 mod join;
 mod keep_readable;
 mod locate;
+mod log_end;
 mod observe;
 mod pages;
 mod probe;
+mod rebuild;
 mod restore;
 mod slots;
 mod state;
@@ -61,11 +64,13 @@ pub use heal::{
 pub use import::{ImportError, Imported, Source, import_base};
 pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
+pub use log_end::{LogEnd, observe_log_end};
 pub use observe::{HeldReadPoint, ObserveError, observe_volume};
 pub use pages::{PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, UnchangedRequest};
 pub use probe::{NodeReport, probe};
 pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::{Attachment, Fenced};
+pub use rebuild::{RebuildFailure, RebuildPlan};
 pub use restore::{Restore, RestoreError};
 pub use slots::{DurableSlots, SlotsError, update_slots};
 pub use state::{

@@ -89,7 +89,11 @@ pub(crate) async fn spread_slots(attachment: &Attachment, transport: &Transport)
     saved.await.map(drop)
 }
 
-async fn load(node: NodeClient, context: v1::Context, patience: Duration) -> Result<SavedSlots, CallError> {
+pub(crate) async fn load(
+    node: NodeClient,
+    context: v1::Context,
+    patience: Duration,
+) -> Result<SavedSlots, CallError> {
     let request = v1::LoadSlotsRequest {
         context: Some(context),
         known: None,
@@ -102,7 +106,7 @@ async fn load(node: NodeClient, context: v1::Context, patience: Duration) -> Res
 }
 
 /// Returns the start of the segment's WAL.
-async fn save(
+pub(crate) async fn save(
     node: NodeClient,
     context: v1::Context,
     saved: v1::SavedSlots,

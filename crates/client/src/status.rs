@@ -61,6 +61,8 @@ pub struct SegmentStatus {
     /// The last epoch that was started here, and its owner.
     pub holder: Option<Holder>,
     pub history: History,
+    /// The segment needs no epoch that ends at or below this. `None` if it may need all.
+    pub history_needed_from: Option<Lsn>,
     pub scl: Lsn,
     pub vdl: Lsn,
     /// Pages can be served up to here.
@@ -151,6 +153,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
                 _ => None,
             },
             history: history_from_wire(wire.history)?,
+            history_needed_from: wire.history_needed_from.map(Lsn),
             node: NodeName(wire.node),
             az: AzName(wire.az),
             message: wire.message,

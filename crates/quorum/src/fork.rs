@@ -70,6 +70,7 @@ pub enum ForkError {
 }
 
 /// Whether the volume with this history began as a clone, or was restored. The writer of a fork's epoch is the clone's UUID.
+/// A shortened history keeps such an epoch.
 pub fn is_clone(volume: VolumeId, history: &History) -> bool {
     history
         .entries()

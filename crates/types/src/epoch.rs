@@ -59,6 +59,8 @@ pub struct HistoryEntry {
 ///
 /// Every epoch's start is kept, even if the epoch wrote nothing (two starts are then equal). The part of an older epoch
 /// after the next entry's start was cut and is not in the log.
+///
+/// The oldest entries are dropped when no member has their log. So two histories of a volume may begin at different epochs.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct History {
@@ -121,12 +123,29 @@ impl History {
     /// Returns the exclusive end of `epoch`'s part: the next entry's start, or [`Lsn::MAX`] for the last entry. `None`
     /// if the epoch is not in this history.
     pub fn end_of(&self, epoch: Epoch) -> Option<Lsn> {
-        let index = self.entries.iter().position(|entry| entry.epoch == epoch)?;
+        let index = self.index_of(epoch)?;
         Some(
             self.entries
                 .get(index + 1)
                 .map_or(Lsn::MAX, |next| next.start_lsn),
         )
+    }
+
+    /// Returns the position of an epoch among the entries.
+    pub fn index_of(&self, epoch: Epoch) -> Option<usize> {
+        self.entries
+            .binary_search_by_key(&epoch, |entry| entry.epoch)
+            .ok()
+    }
+
+    /// Returns the last entry that both histories have. Their logs are the same before it.
+    pub fn last_common(&self, other: &History) -> Option<HistoryEntry> {
+        let is_shared = |entry: &HistoryEntry| {
+            other
+                .index_of(entry.epoch)
+                .is_some_and(|index| other.entries[index] == *entry)
+        };
+        self.entries.iter().copied().rfind(is_shared)
     }
 
     /// Returns how many leading entries both histories share.
@@ -141,17 +160,9 @@ impl History {
     /// Returns the exclusive end of the part that two logs with these histories have in common, if both reached that
     /// far. It is the smaller of the two starts that follow the shared entries.
     pub fn common_end(&self, other: &History) -> Lsn {
-        let shared = self.common_entries(other);
-        if shared == 0 {
-            return Lsn::INVALID;
-        }
-        let next_start = |history: &History| {
-            history
-                .entries
-                .get(shared)
-                .map_or(Lsn::MAX, |next| next.start_lsn)
-        };
-        next_start(self).min(next_start(other))
+        self.last_common(other)
+            .and_then(|shared| self.end_of(shared.epoch).min(other.end_of(shared.epoch)))
+            .unwrap_or(Lsn::INVALID)
     }
 
     /// Returns the first `count` entries.
@@ -175,8 +186,7 @@ impl History {
     /// Returns the part of this history after the first of `landmarks` that it contains. An epoch has only one Start,
     /// which determines everything before it, so two histories that share an epoch are the same up to there.
     pub fn rest_after(&self, landmarks: &[Epoch]) -> HistoryRest {
-        let place = |epoch: &Epoch| self.entries.binary_search_by_key(epoch, |entry| entry.epoch);
-        let common = landmarks.iter().find_map(|epoch| place(epoch).ok());
+        let common = landmarks.iter().find_map(|epoch| self.index_of(*epoch));
         HistoryRest {
             after: common.map_or(Epoch::NONE, |index| self.entries[index].epoch),
             entries: self.entries[common.map_or(0, |index| index + 1)..].to_vec(),
@@ -187,7 +197,7 @@ impl History {
     /// fit together.
     pub fn completed_by(&self, rest: &HistoryRest) -> Option<History> {
         let common = match rest.after.is_some() {
-            true => self.entries.iter().rposition(|entry| entry.epoch == rest.after)? + 1,
+            true => self.index_of(rest.after)? + 1,
             false => 0,
         };
         History::new([&self.entries[..common], &rest.entries].concat()).ok()
@@ -245,6 +255,7 @@ mod tests {
         assert_eq!(ours.common_end(&history(&[(1, 0), (3, 80)])), Lsn(50));
         assert_eq!(ours.common_end(&history(&[(1, 0), (2, 50), (4, 90)])), Lsn(90));
         assert_eq!(ours.common_end(&ours), Lsn::MAX);
+        assert_eq!(ours.common_end(&history(&[(2, 50), (4, 90)])), Lsn(90));
         assert_eq!(ours.common_end(&history(&[(7, 0)])), Lsn::INVALID);
     }
 

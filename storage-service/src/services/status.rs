@@ -92,6 +92,7 @@ fn open_status(OpenSegment { segment, derived, .. }: &OpenSegment) -> v1::Segmen
         applied_lsn: stats.applied.0,
         floor_lsn: stats.floor.0,
         log_bytes: log.bytes_on_disk(),
+        history_needed_from: log.history_needed_from().map(|lsn| lsn.0),
         page_store_bytes: stats.store_bytes,
         pages_served: stats.pages_served,
         pages_unbuildable: stats.pages_unbuildable,

@@ -29,6 +29,7 @@ mod log_opening;
 mod log_output;
 mod log_recycling;
 mod log_support;
+mod long_history;
 mod lost_tail;
 mod many_segments;
 mod many_volumes;

@@ -13,6 +13,7 @@ mod commit;
 mod comparison;
 mod degraded;
 mod delay;
+mod epochs;
 mod facts;
 mod failover;
 mod figure;
@@ -157,7 +158,7 @@ type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 const QUICK: Range<usize> = 1..4;
 const USUAL: Range<usize> = 0..9;
 
-const BENCHMARKS: [(&str, Benchmark); 39] = [
+const BENCHMARKS: [(&str, Benchmark); 40] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -185,6 +186,7 @@ const BENCHMARKS: [(&str, Benchmark); 39] = [
     ("cache-size", cache_size::run),
     ("attach", attach::run),
     ("restart", restart::run),
+    ("epochs", epochs::run),
     ("import", import::run),
     ("heal", heal::run),
     ("degraded", degraded::run),

@@ -339,7 +339,7 @@ impl Taking<'_> {
         let mut takeover = Takeover::new(attempt, self.seen_number, writer);
         self.seen_number = takeover.epoch().number;
         promises::promise_on_all(&mut takeover, &roster, &self.config.transport.timeouts).await?;
-        let chosen = match takeover.promise_verdict()? {
+        let mut chosen = match takeover.promise_verdict()? {
             Verdict::Chosen(chosen) => chosen,
             Verdict::Empty => {
                 return Ok(Some(Taken::Empty(Box::new(EmptyVolume {
@@ -377,6 +377,9 @@ impl Taking<'_> {
                 volume: roster.volume,
                 vdl: chosen.start_lsn,
             });
+        }
+        if let Some(history) = roster.shortened(&chosen.history) {
+            chosen.history = history;
         }
         takeover.start_with_log(&chosen)?;
         let deadline = Instant::now() + self.config.transport.timeouts.stall;

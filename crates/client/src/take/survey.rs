@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use quorum::QuorumSet;
 use quorum::segment::SegmentState;
-use quorum::writer::{Obstacle, Tenure, Testimony, number_to_pass, tenure};
+use quorum::writer::{
+    HistoryNeed, Obstacle, RECENT_EPOCHS, Tenure, Testimony, number_to_pass, shorten_history, tenure,
+};
 use types::{Base, ComputeId, History, HistoryEntry, Lsn, Membership, Owner, SegmentId, VolumeId};
 
 use super::{TakeError, TakeRequest};
@@ -121,7 +123,7 @@ impl Found {
 }
 
 impl Roster {
-    fn of(located: &LocatedVolume) -> Roster {
+    pub fn of(located: &LocatedVolume) -> Roster {
         let found = located.membership.members.iter().filter_map(|member| {
             let (node, report) = located.place_of(member)?;
             Some((member.segment, Found::of(node.clone(), report, member.segment)))
@@ -189,6 +191,19 @@ impl Roster {
 
     fn system_identifier(&self) -> Option<u64> {
         self.voters().find_map(|status| status.system_identifier)
+    }
+
+    /// Returns the history without the entries that no member needs, if that is worth it.
+    pub fn shortened(&self, history: &History) -> Option<History> {
+        let needs = self.membership.members.iter().map(|member| {
+            let status = self.voter(member.segment)?;
+            Some(HistoryNeed {
+                history: &status.history,
+                from: status.history_needed_from?,
+                vdl: status.vdl,
+            })
+        });
+        shorten_history(self.volume, history, needs, RECENT_EPOCHS)
     }
 
     /// Returns the epoch number that the next attempt must exceed.

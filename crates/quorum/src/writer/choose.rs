@@ -24,11 +24,11 @@ impl ChosenLog {
     /// Later epochs may have started at the very end of the log, in attempts that got no further. If one of them had
     /// written anything that was acknowledged, it would be in this log.
     pub fn is_of(&self, history: &History) -> bool {
-        let known = history.entries().len();
-        self.history.common_entries(history) == known
-            && self.history.entries()[known..]
-                .iter()
-                .all(|later| later.start_lsn == self.start_lsn)
+        let last = history
+            .last()
+            .filter(|last| self.history.last_common(history) == Some(*last));
+        last.and_then(|last| self.history.end_of(last.epoch))
+            .is_some_and(|end| end >= self.start_lsn)
     }
 
     /// Returns the history with which to start `epoch`.

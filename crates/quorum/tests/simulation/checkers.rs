@@ -128,7 +128,8 @@ impl World {
             .iter()
             .map(copies_of)
             .fold(pages, usize::min);
-        if copies < WRITE_QUORUM {
+        // A rebuild begins with a single copy of the pages, at worst.
+        if copies < WRITE_QUORUM && self.rebuilds.is_none() {
             violation(
                 "enough copies",
                 format!("writer {writer} proposes a set with {copies} copies"),

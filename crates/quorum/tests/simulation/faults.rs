@@ -136,7 +136,7 @@ impl Clock {
 pub struct Node {
     pub slow_until: Millis,
     pub full_until: Millis,
-    down_until: Millis,
+    pub down_until: Millis,
     is_dead: bool,
     clock: Clock,
 }
@@ -253,7 +253,8 @@ impl World {
                 && !segment.is_given_up
                 && segment.machine.trouble().is_none()
         };
-        self.segments[victim].fate.is_none()
+        self.rebuilds.is_none()
+            && self.segments[victim].fate.is_none()
             && self.ledger.current_memberships().all(|membership| {
                 membership.old_set().filter(is_complete).count() >= 4
                     && membership.new_set().filter(is_complete).count() >= 4

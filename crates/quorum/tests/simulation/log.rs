@@ -51,7 +51,6 @@ pub struct Log {
     pub scl: Lsn,
     /// The synced records that count, from where the log was begun.
     pub records: Vec<Record>,
-    begun_at: Lsn,
     synced: Vec<Frame>,
     queue: Vec<Frame>,
 }
@@ -63,7 +62,6 @@ impl Log {
             history,
             begin: lsn,
             scl: lsn,
-            begun_at: lsn,
             ..Log::default()
         };
     }
@@ -113,8 +111,10 @@ impl Log {
     pub fn recover(&mut self, survivors: usize) -> Lsn {
         self.queue.truncate(survivors);
         self.synced.append(&mut self.queue);
-        self.records.clear();
-        self.scl = self.begun_at;
+        // Trimmed frames are gone, and the history may no longer have their epochs.
+        self.synced.retain(|frame| end_of(&frame.records) > self.begin);
+        self.records.retain(|record| record.end <= self.begin);
+        self.scl = self.begin;
         let mut vdl = Lsn::INVALID;
         for frame in &self.synced {
             let start = frame.records[0].start;

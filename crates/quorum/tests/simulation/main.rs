@@ -11,6 +11,7 @@ mod log;
 mod mutations;
 mod network;
 mod peers;
+mod rebuild;
 mod requests;
 mod segment;
 mod succession;
@@ -25,11 +26,12 @@ use world::World;
 /// The name of these tests for `cargo xtask test`.
 const SUITE: &str = "sim_protocol";
 /// Events that must not be rare.
-const EXPECTED: [&str; 13] = [
+const EXPECTED: [&str; 14] = [
     "changes finished",
     "changes of two members",
     "changes reverted",
     "commits durable after their timeout",
+    "histories shortened",
     "logs cut",
     "logs trimmed",
     "newer memberships in promises",

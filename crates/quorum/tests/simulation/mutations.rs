@@ -23,6 +23,10 @@ pub enum Rule {
     ApplyOnlyDurable,
     SnapshotReachesLog,
     KeepLogForMembers,
+    HistoryCoversLogs,
+    AllSurvivorsPromise,
+    AllSurvivorsStart,
+    AllSurvivorsChange,
 }
 
 const RULES: &[Rule] = &[
@@ -40,19 +44,35 @@ const RULES: &[Rule] = &[
     Rule::ApplyOnlyDurable,
     Rule::SnapshotReachesLog,
     Rule::KeepLogForMembers,
+    Rule::HistoryCoversLogs,
+];
+
+const REBUILD_RULES: &[Rule] = &[
+    Rule::AllSurvivorsPromise,
+    Rule::AllSurvivorsStart,
+    Rule::AllSurvivorsChange,
 ];
 
 #[test]
 fn every_removed_rule_is_found() {
+    assert_found(RULES, World::new);
+}
+
+#[test]
+fn every_removed_rule_of_a_rebuild_is_found() {
+    assert_found(REBUILD_RULES, World::with_rebuilds);
+}
+
+fn assert_found(rules: &[Rule], world: fn(u64, Option<Rule>) -> World) {
     let mut missed = Vec::new();
     println!("\n| without | checker | seeds |");
-    for &rule in RULES {
-        let fail = |seed| Some((seed, try_seed(|| World::new(seed, Some(rule)).run()).err()?));
+    for &rule in rules {
+        let fail = |seed| Some((seed, try_seed(|| world(seed, Some(rule)).run()).err()?));
         match (1..=MAX_SEEDS).find_map(fail) {
             Some((seed, violation)) => {
                 println!("| {rule:?} | {} | {seed} |", violation.checker);
                 assert!(
-                    try_seed(|| World::new(seed, None).run()).is_ok(),
+                    try_seed(|| world(seed, None).run()).is_ok(),
                     "seed {seed} also fails with all rules"
                 );
             }

@@ -143,6 +143,6 @@ impl World {
     }
 }
 
-fn place_of(writer: usize) -> usize {
+pub fn place_of(writer: usize) -> usize {
     NODES + writer % (64 - NODES)
 }

@@ -23,7 +23,7 @@ impl World {
         }
     }
 
-    fn serve(
+    pub fn serve(
         &mut self,
         segment: usize,
         writer: usize,

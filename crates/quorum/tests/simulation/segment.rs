@@ -17,6 +17,8 @@ const LEASE: Duration = Duration::from_secs(3);
 pub enum Fate {
     Lost,
     Retired,
+    /// It does not exist for the volume yet.
+    Unassigned,
 }
 
 /// The power has failed between two commands.

@@ -3,15 +3,16 @@
 use quorum::QuorumSet;
 use quorum::segment::{Granted, StartProgress};
 use quorum::writer::{
-    Attempt, ChosenLog, Obstacle, Takeover, Tenure, Testimony, Verdict, number_to_pass, tenure,
+    Attempt, ChosenLog, HistoryNeed, Obstacle, Takeover, Tenure, Testimony, Verdict, number_to_pass,
+    shorten_history, tenure,
 };
 use testkit::seeds::violation;
-use types::{ComputeId, Membership, Owner};
+use types::{ComputeId, Lsn, Membership, Owner};
 use uuid::Uuid;
 
 use crate::log::up_to;
 use crate::mutations::Rule;
-use crate::volume::{attempt, index_of, segment_id};
+use crate::volume::{VOLUME, attempt, index_of, indexes, segment_id};
 use crate::world::{Event, World};
 use crate::writer::{Phase, Writer};
 
@@ -157,6 +158,7 @@ impl World {
             self.writers[writer].phase = Phase::Over;
             return;
         }
+        let chosen = &self.shortened(writer, chosen.clone());
         let state = &mut self.writers[writer];
         state.log = log;
         state
@@ -167,6 +169,29 @@ impl World {
         self.ledger.memberships.push(state.membership.clone());
         self.check_choice(writer);
         self.plan_fault(self.rates.ambush);
+    }
+
+    /// Keeps as few epochs as the rules permit.
+    fn shortened(&mut self, writer: usize, chosen: ChosenLog) -> ChosenLog {
+        let needs = indexes(&self.writers[writer].membership)
+            .into_iter()
+            .map(|index| {
+                let segment = &self.segments[index];
+                self.is_running(index).then(|| HistoryNeed {
+                    history: &segment.machine.meta().history,
+                    from: if self.obeys(Rule::HistoryCoversLogs) {
+                        segment.log.begin
+                    } else {
+                        Lsn::MAX
+                    },
+                    vdl: segment.machine.vdl(),
+                })
+            });
+        let Some(history) = shorten_history(VOLUME, &chosen.history, needs, 1) else {
+            return chosen;
+        };
+        self.count("histories shortened");
+        ChosenLog { history, ..chosen }
     }
 
     pub fn on_start(&mut self, writer: usize, segment: usize, answer: Result<StartProgress, Obstacle>) {

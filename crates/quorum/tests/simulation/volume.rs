@@ -19,7 +19,7 @@ pub const BASE: Base = Base {
     id: Uuid::from_u128(3),
     lsn: Lsn(1000),
 };
-const VOLUME: VolumeId = VolumeId(Uuid::from_u128(2));
+pub const VOLUME: VolumeId = VolumeId(Uuid::from_u128(2));
 const FACTS: ClusterFacts = ClusterFacts {
     system_identifier: 4,
     timeline: 1,

@@ -10,6 +10,7 @@ use crate::checkers::Ledger;
 use crate::faults::{Node, Rates};
 use crate::mutations::Rule;
 use crate::network::{Message, Partition};
+use crate::rebuild::Rebuilds;
 use crate::segment::Segment;
 use crate::volume::{MEMBERS, NODES, assigned_segment, first_membership, imported_segment};
 use crate::writer::Writer;
@@ -33,6 +34,7 @@ pub enum Event {
     SegmentTimer(usize),
     WriterTimer(usize),
     Fault,
+    Operator,
     Second,
 }
 
@@ -48,6 +50,8 @@ pub struct World {
     pub writers: Vec<Writer>,
     pub ledger: Ledger,
     pub oracle: Oracle,
+    /// `None` in a run without rebuilds.
+    pub rebuilds: Option<Rebuilds>,
     without: Option<Rule>,
     /// The time of each pending event, and its index in `events`.
     agenda: BinaryHeap<Reverse<(Millis, usize)>>,
@@ -69,6 +73,7 @@ impl World {
             writers: Vec::new(),
             ledger: Ledger::new(first_membership()),
             oracle: Oracle::default(),
+            rebuilds: None,
             without,
             agenda: BinaryHeap::new(),
             events: Vec::new(),
@@ -128,6 +133,7 @@ impl World {
             Event::SegmentTimer(segment) => self.on_segment_timer(segment),
             Event::WriterTimer(writer) => self.on_writer_timer(writer),
             Event::Fault => self.inject_fault(),
+            Event::Operator => self.on_operator_timer(),
             Event::Second => {
                 self.schedule(1000, Event::Second);
                 self.plan_fault(self.rates.faults);

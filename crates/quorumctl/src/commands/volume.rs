@@ -12,6 +12,7 @@ use super::archive::restore::{self, RestoreCommand};
 use super::clone::{self, CloneFlags};
 use super::export::{self, Export};
 use super::node::state_name;
+use super::rebuild::{self, RebuildFlags};
 use super::upgrade::{self, UpgradeFlags};
 use super::volumes::{self, Create, Delete};
 use crate::invocation::Invocation;
@@ -54,6 +55,11 @@ pub enum VolumeCommand {
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 volume export -D /var/lib/postgresql/15/back\n  pg_ctl -D /var/lib/postgresql/15/back start\n\nThe export does not take the volume: its server may keep running. Transactions that are in progress are aborted in\nthe copy. The copy is a fork with the same system identifier: its changes never reach the volume.\n\nThe exit status is 1 after a failure, which leaves no directory. It is also 1 if no node can build some of the\npages: the directory then exists, but these pages are empty in it, and their relations are listed."
     )]
     Export(Export),
+    /// Rebuild six copies of a volume that has lost three members for good, with every acknowledged commit
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume rebuild\n\nNODES must include three spare or empty nodes. If the rebuild breaks off, the same command continues it. Never rebuild\nthe same volume from its other three members as well."
+    )]
+    Rebuild(RebuildFlags),
     /// Copy the volume to a new one of a later major version of PostgreSQL, with pg_upgrade
     #[command(
         after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume upgrade --to 17 --name shop-17 \\\n    -D /var/lib/postgresql/17/shop --stop-command 'pg_ctlcluster 15 main stop'\n\nWhile the volume's server runs, the command first rehearses the whole upgrade, and reports how long that took. Only then\ndoes it stop anything. The old volume is only read. Run the command as the server's account."
@@ -68,6 +74,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &VolumeCommand) -> Result
         VolumeCommand::Delete(delete) => volumes::delete(invocation, delete).await,
         VolumeCommand::Clone(flags) => clone::run(invocation, flags).await,
         VolumeCommand::Restore(command) => restore::run(invocation, command).await,
+        VolumeCommand::Rebuild(flags) => rebuild::run(invocation, flags).await,
         VolumeCommand::Show => show(invocation).await,
         VolumeCommand::Export(export) => export::run(invocation, export).await,
         VolumeCommand::Upgrade(flags) => upgrade::run(invocation, flags).await,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use client::{observe_volume, read_wal};
+use client::{observe_log_end, observe_volume, read_wal};
 use pgdata::Layout;
 use types::VolumeId;
 
@@ -59,9 +59,20 @@ async fn fetch(invocation: &Invocation<'_>, wanted: &Fetch) -> Result<bool> {
     let mut config = invocation.config()?;
     // Each node is asked once: a server that has the file itself uses that only after this has failed.
     config.transport.timeouts.quorum = Duration::ZERO;
-    let attachment = observe_volume(&config).await?;
+    let mut attachment = observe_volume(&config).await?;
     let layout = Layout::new(Path::new(""), &attachment.facts);
     let start = layout.wal_segment_start(&wanted.name);
+    if start.is_some_and(|start| attachment.vdl.bytes_since(start) < layout.wal_segment_bytes()) {
+        match observe_log_end(&config, attachment.clone()).await {
+            Ok(end) => {
+                if let Some(warning) = end.warning() {
+                    eprintln!("quorumctl: {warning}");
+                }
+                attachment = end.volume;
+            }
+            Err(error) => eprintln!("quorumctl: {error}"),
+        }
+    }
     let Some(start) = start.filter(|start| *start < attachment.vdl) else {
         eprintln!("quorumctl: the volume does not have the file {}", wanted.name);
         return Ok(false);

@@ -1,20 +1,12 @@
 //! Chooses the LSN of an export, and holds it at the nodes.
-//!
-//! Segments learn the VDL only with the writer's next message. So a writer that has died may have acknowledged commits above the
-//! VDL that they know. A write quorum has these commits, and so the longest log of any read quorum does.
 
-use std::time::{Duration, Instant};
-
-use client::{Attachment, ClientConfig, HeldReadPoint, ObserveError, locate_volume, observe_volume};
+use client::{Attachment, ClientConfig, HeldReadPoint, ObserveError, observe_log_end, observe_volume};
 use types::Lsn;
 
 use super::ExportRequest;
 
 /// How many times to try to hold the end of a volume while its writer keeps writing.
 const HOLD_ATTEMPTS: u32 = 5;
-/// How long to wait for a writer to report that the end of the log is durable, and how often to check.
-const WRITER_TIMEOUT: Duration = Duration::from_secs(3);
-const POLL: Duration = Duration::from_millis(50);
 
 /// Returns a view of the volume whose VDL is the LSN to export, and holds that LSN at the nodes.
 pub async fn hold(
@@ -58,46 +50,20 @@ async fn choose(config: &ClientConfig, request: &ExportRequest) -> Result<(Attac
             Err(ObserveError::NotHeld { lsn, failures })
         }
         Some(lsn) => Ok((volume, lsn)),
-        // A standby follows the next writer, which may cut what is not durable.
-        None if request.standby.is_some() => Ok((volume, durable)),
-        None => after_all_commits(config, volume).await,
-    }
-}
-
-/// Returns an LSN after all commits that were acknowledged before the call. It is a durable one if a writer reports one in time.
-async fn after_all_commits(
-    config: &ClientConfig,
-    mut volume: Attachment,
-) -> Result<(Attachment, Lsn), ObserveError> {
-    let deadline = Instant::now() + WRITER_TIMEOUT;
-    let mut end = longest_log(config, &volume).await?;
-    while volume.vdl < end && Instant::now() < deadline {
-        tokio::time::sleep(POLL).await;
-        let epoch = volume.epoch;
-        volume = observe_volume(config).await?;
-        if volume.epoch != epoch {
-            end = longest_log(config, &volume).await?;
+        None => {
+            let end = observe_log_end(config, volume).await?;
+            // A standby follows the next writer, which may cut what is not durable.
+            if let Some(warning) = end.warning().filter(|_| request.standby.is_some()) {
+                let failures = vec![format!(
+                    "{warning}. For a standby that lacks it until then, add --lsn {}",
+                    end.volume.vdl
+                )];
+                return Err(ObserveError::NotHeld {
+                    lsn: end.lsn,
+                    failures,
+                });
+            }
+            Ok((end.volume, end.lsn))
         }
     }
-    let lsn = end.max(volume.vdl);
-    Ok((volume, lsn))
-}
-
-/// Returns the highest SCL under the volume's epoch. The tails of earlier epochs have been cut, or will be.
-async fn longest_log(config: &ClientConfig, volume: &Attachment) -> Result<Lsn, ObserveError> {
-    let located = locate_volume(config).await.map_err(ObserveError::NotFound)?;
-    let has_answered = |segment| {
-        located
-            .status(segment)
-            .is_some_and(|status| status.membership.is_some())
-    };
-    if !volume.quorum().is_read_quorum(has_answered) {
-        return Err(ObserveError::NoReadQuorum(vec![
-            "a node has stopped answering".to_owned(),
-        ]));
-    }
-    let of_epoch = located
-        .members()
-        .filter(|(_, status)| status.started == volume.epoch);
-    Ok(of_epoch.map(|(_, status)| status.scl).fold(volume.vdl, Lsn::max))
 }
