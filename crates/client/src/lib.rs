@@ -10,6 +10,7 @@
 //! * [`renew_volume`]: gets a later epoch for the writer that holds the volume
 //! * [`Appender`]: appends the log under that epoch
 //! * [`Healer`], [`Maintenance`]: replace members under that epoch
+//! * [`RebuildPlan`]: gives a volume that has only three members left a write quorum again
 //! * [`update_slots`]: changes the volume's replication slots under that epoch
 //! * [`VolumeValues`]: loads and saves its configuration and statistics
 //! * [`PageReader`], [`compute_image`], [`read_wal`], [`control_file`]: read what storage derives from the log
@@ -34,10 +35,12 @@ mod import_pace;
 mod join;
 mod keep_readable;
 mod locate;
+mod log_end;
 mod observe;
 mod pages;
 mod probe;
 mod quorum_call;
+mod rebuild;
 mod restore;
 mod restore_nodes;
 mod slots;
@@ -67,6 +70,7 @@ pub use heal::{
 pub use import::{ImportError, Imported, Source, import_base};
 pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
+pub use log_end::{LogEnd, observe_log_end};
 pub use observe::{HeldReadPoint, ObserveError, observe_volume};
 pub use pages::{
     PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, SlruRequest, UnchangedRequest,
@@ -74,6 +78,7 @@ pub use pages::{
 pub use probe::{NodeReport, probe};
 pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::{Attachment, Fenced};
+pub use rebuild::{RebuildFailure, RebuildPlan};
 pub use restore::{Restore, RestoreError};
 pub use restore_nodes::{RestoreNodesError, choose_restore_nodes};
 pub use slots::{DurableSlots, SlotsError, update_slots};

@@ -13,6 +13,7 @@ mod commit;
 mod comparison;
 mod degraded;
 mod delay;
+mod epochs;
 mod facts;
 mod failover;
 mod figure;
@@ -186,6 +187,7 @@ const BENCHMARKS: [(&str, Benchmark); 40] = [
     ("cache-size", cache_size::run),
     ("attach", attach::run),
     ("restart", restart::run),
+    ("epochs", epochs::run),
     ("import", import::run),
     ("heal", heal::run),
     ("degraded", degraded::run),
