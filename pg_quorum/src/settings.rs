@@ -99,7 +99,7 @@ pub fn define() {
     GucRegistry::define_string_guc(
         c"pg_quorum.nodes",
         c"The storage nodes of the volume.",
-        c"host:port of each node, separated by commas. If a node has moved, change its address and reload the configuration.",
+        c"host:port of each node, separated by commas or blanks. If a node has moved, change its address and reload the configuration.",
         &NODES,
         GucContext::Sighup,
         GucFlags::default(),
@@ -319,12 +319,7 @@ pub fn can_follow() -> bool {
 
 /// Returns the addresses of the storage nodes, as `host:port`.
 pub fn nodes() -> Vec<String> {
-    let setting = text(&NODES);
-    let addresses = setting
-        .split(',')
-        .map(str::trim)
-        .filter(|address| !address.is_empty());
-    addresses.map(str::to_owned).collect()
+    input::split_addresses(&text(&NODES)).map(str::to_owned).collect()
 }
 
 /// Returns the volume that this server is meant for. `None`: whatever the nodes hold.

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use time::{Date, OffsetDateTime};
+use time::OffsetDateTime;
 
 /// Microseconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
@@ -49,51 +49,8 @@ impl fmt::Display for Timestamp {
 impl FromStr for Timestamp {
     type Err = &'static str;
 
-    /// Accepts RFC 3339, and PostgreSQL's output of a `timestamptz`.
+    /// Accepts the spellings of [`input::parse_time`], among them RFC 3339 and PostgreSQL's output of a `timestamptz`.
     fn from_str(text: &str) -> Result<Timestamp, Self::Err> {
-        parse(text.trim())
-            .ok_or("expected a date, a time and a time zone, such as \"2026-03-01 14:30:00+01\"")
+        input::parse_time(text, Timestamp::now().0).map(Timestamp)
     }
-}
-
-fn parse(text: &str) -> Option<Timestamp> {
-    let (date, rest) = text.split_once([' ', 'T'])?;
-    let (clock, zone) = rest.split_at(rest.find(['+', '-', 'Z', 'U'])?);
-    let (clock, fraction) = clock.trim().split_once('.').unwrap_or((clock.trim(), "0"));
-    let ([year, month, day], [hour, minute, second]) = (three(date, '-')?, three(clock, ':')?);
-    let date =
-        Date::from_calendar_date(number(year)?, number::<u8>(month)?.try_into().ok()?, number(day)?).ok()?;
-    let time = date
-        .with_hms(number(hour)?, number(minute)?, number(second)?)
-        .ok()?;
-    let nanoseconds: i64 = number(&format!("{fraction:0<9}")).filter(|_| fraction.len() <= 9)?;
-    let seconds = time.assume_utc().unix_timestamp() - offset_seconds(zone)?;
-    Some(Timestamp(seconds * 1_000_000 + nanoseconds / 1000))
-}
-
-fn offset_seconds(zone: &str) -> Option<i64> {
-    let (sign, digits) = match zone.split_at(1) {
-        ("Z", "") | ("U", "TC") => return Some(0),
-        ("+", digits) => (1, digits),
-        ("-", digits) => (-1, digits),
-        _ => return None,
-    };
-    let (hours, rest) = digits.split_at_checked(2)?;
-    let minutes: i64 = if rest.is_empty() {
-        0
-    } else {
-        number(rest.strip_prefix(':').unwrap_or(rest))?
-    };
-    let hours: i64 = number(hours)?;
-    (hours < 16 && minutes < 60).then(|| sign * (hours * 3600 + minutes * 60))
-}
-
-fn three(text: &str, separator: char) -> Option<[&str; 3]> {
-    text.split(separator).collect::<Vec<_>>().try_into().ok()
-}
-
-fn number<T: FromStr>(text: &str) -> Option<T> {
-    text.parse()
-        .ok()
-        .filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
 }

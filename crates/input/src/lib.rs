@@ -3,9 +3,11 @@
 
 mod quantity;
 mod text;
+mod time;
 
 pub use quantity::{Days, Milliseconds, Period, Seconds, Size};
-pub use text::read_text;
+pub use text::{read_text, split_addresses};
+pub use time::parse_time;
 
 /// A value that cannot be read. The message says what was expected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

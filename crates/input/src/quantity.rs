@@ -36,14 +36,21 @@ impl<const UNIT_MS: u64> FromStr for Period<UNIT_MS> {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        let duration = match text.trim().parse::<u64>() {
-            Ok(units) => Ok(Duration::from_millis(units.saturating_mul(UNIT_MS))),
-            Err(_) => humantime::parse_duration(text.trim()),
-        };
-        duration
-            .map(Period)
-            .map_err(|_| Invalid("expected a duration such as 500ms, 30s, 10min, 2h or 7d".into()))
+        match text.trim().parse::<u64>() {
+            Ok(units) => Ok(Period(Duration::from_millis(units.saturating_mul(UNIT_MS)))),
+            Err(_) => with_unit(text).map(Period).map_err(|why| Invalid(why.into())),
+        }
     }
+}
+
+/// Reads a duration that has a unit. The result is small enough to be added to an `Instant`.
+pub(crate) fn with_unit(text: &str) -> Result<Duration, &'static str> {
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("the unit M is ambiguous: write min or months");
+    }
+    let duration = humantime::parse_duration(&text.trim().to_lowercase())
+        .map_err(|_| "expected a duration such as 500ms, 30s, 10min, 2h or 7d")?;
+    Ok(duration.min(Duration::from_millis(u64::MAX)))
 }
 
 impl<'de> Deserialize<'de> for Size {
@@ -77,5 +84,35 @@ impl<T: FromStr<Err = Invalid>> Visitor<'_> for NumberOrText<T> {
 
     fn visit_u64<E: de::Error>(self, number: u64) -> Result<T, E> {
         self.visit_str(&number.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_binary_and_bare_numbers_are_bytes() {
+        for text in ["16GB", "16 GiB", "16g", " 16384MB ", "17179869184"] {
+            assert_eq!(text.parse(), Ok(Size(16 << 30)), "{text}");
+        }
+        for text in ["", "GB", "-1", "1,5GB", "30s", "99999999999TB"] {
+            assert!(text.parse::<Size>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn durations_take_units_and_bare_numbers_keep_theirs() {
+        for text in ["5400", "90m", "90 Minutes", "1h 30min", "1.5h"] {
+            assert_eq!(
+                text.parse::<Seconds>(),
+                Ok(Period(Duration::from_mins(90))),
+                "{text}"
+            );
+        }
+        assert_eq!("2".parse::<Days>(), Ok(Period(Duration::from_hours(48))));
+        for text in ["", "s", "-5s", "1.5", "2M", "16GB"] {
+            assert!(text.parse::<Seconds>().is_err(), "{text}");
+        }
     }
 }

@@ -49,7 +49,7 @@ impl KnownNodes {
     /// # Errors
     /// The file cannot be read, or is invalid.
     pub(super) fn read(path: &Path) -> Result<KnownNodes> {
-        let text = match fs::read_to_string(path) {
+        let text = match input::read_text(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(KnownNodes::default()),
             text => text.with_context(|| format!("read {}", path.display()))?,
         };

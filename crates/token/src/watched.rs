@@ -92,7 +92,7 @@ fn stamp(path: &Path) -> Option<(u64, SystemTime)> {
 }
 
 fn read<T>(path: &Path, parse: fn(&str) -> Result<T, String>) -> Result<Arc<T>, FileError> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+    let text = input::read_text(path).map_err(|error| error.to_string());
     text.and_then(|text| parse(&text))
         .map(Arc::new)
         .map_err(|reason| FileError {
