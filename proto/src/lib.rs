@@ -17,3 +17,7 @@ pub use convert::WireError;
 pub const VERSION: u64 = 4;
 /// The oldest version of a client that a node of this version serves.
 pub const OLDEST_CLIENT_VERSION: u64 = 3;
+
+/// The header of an announcement with the expiry of the server's certificate, in seconds since 1970. The connection's own
+/// certificate would not show a renewal.
+pub const CERTIFICATE_EXPIRY_HEADER: &str = "certificate-expires-at";

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use proto::v1;
+use tls::Tls;
 use token::TokenFile;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-use crate::Transport;
+use crate::{CallError, Transport};
 
 /// The largest HTTP/2 frame that a node may send. Each frame takes a system call, and the default holds only two pages.
 const FRAME_BYTES: u32 = 256 << 10;
@@ -31,22 +32,32 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct NodeClient {
     pub address: String,
     channel: Channel,
-    bearer: Bearer,
+    token: Option<TokenFile>,
+    tls: Option<Tls>,
 }
 
 /// Adds the current token, if there is one, to each request.
 #[derive(Clone, Debug)]
-pub(crate) struct Bearer(Option<TokenFile>);
+pub(crate) struct Bearer {
+    token: Option<TokenFile>,
+    /// Sent as [`proto::CERTIFICATE_EXPIRY_HEADER`].
+    certificate_expires_at: Option<i64>,
+}
 
 impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(file) = &self.0 {
+        if let Some(file) = &self.token {
             let unusable = |error: &dyn std::fmt::Display| Status::unauthenticated(error.to_string());
             let token = file.token().map_err(|error| unusable(&error))?;
             let value = format!("Bearer {token}")
                 .parse()
                 .map_err(|error| unusable(&error))?;
             request.metadata_mut().insert("authorization", value);
+        }
+        if let Some(at) = self.certificate_expires_at {
+            request
+                .metadata_mut()
+                .insert(proto::CERTIFICATE_EXPIRY_HEADER, at.into());
         }
         Ok(request)
     }
@@ -63,7 +74,6 @@ impl NodeClient {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| crate::ConfigError::BadAddress(address.to_owned()))?
             .connect_timeout(transport.timeouts.connect)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
@@ -73,12 +83,28 @@ impl NodeClient {
         Ok(NodeClient {
             address: address.to_owned(),
             channel: tls::channel(endpoint, transport.tls.as_ref()),
-            bearer: Bearer(transport.token.clone()),
+            token: transport.token.clone(),
+            tls: transport.tls.clone(),
         })
     }
 
+    /// Waits for the first lookup of the node's name, which may take longer than a request is allowed to.
+    pub async fn resolve(&self) -> Result<(), CallError> {
+        tls::resolve(&self.address)
+            .await
+            .map_err(|error| CallError::Unreachable(error.to_string()))
+    }
+
     fn calls(&self) -> Calls {
-        InterceptedService::new(self.channel.clone(), self.bearer.clone())
+        self.calls_with(None)
+    }
+
+    fn calls_with(&self, certificate_expires_at: Option<i64>) -> Calls {
+        let bearer = Bearer {
+            token: self.token.clone(),
+            certificate_expires_at,
+        };
+        InterceptedService::new(self.channel.clone(), bearer)
     }
 
     pub fn segment(&self) -> v1::segment_client::SegmentClient<Calls> {
@@ -86,7 +112,8 @@ impl NodeClient {
     }
 
     pub fn succession(&self) -> v1::succession_client::SuccessionClient<Calls> {
-        v1::succession_client::SuccessionClient::new(self.calls())
+        let expires_at = self.tls.as_ref().and_then(Tls::certificate_expires_at);
+        v1::succession_client::SuccessionClient::new(self.calls_with(expires_at))
     }
 
     pub fn pages(&self) -> v1::pages_client::PagesClient<Calls> {

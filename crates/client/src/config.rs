@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tls::Tls;
+use tls::{Expiry, Tls};
 use token::TokenFile;
 use types::{Membership, VolumeId};
 
@@ -26,10 +26,23 @@ pub struct Transport {
     pub token: Option<TokenFile>,
 }
 
+impl Transport {
+    /// Returns when the certificate, the authority and the token expire.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        let token = self.token.as_ref().and_then(|token| {
+            Some(Expiry {
+                credential: format!("the token in {}", token.path().display()),
+                at: token.claims().ok()?.expires.unix_timestamp(),
+            })
+        });
+        self.tls.iter().flat_map(Tls::expiries).chain(token).collect()
+    }
+}
+
 /// The client's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// For opening a TCP and HTTP/2 connection.
+    /// For opening a TCP and HTTP/2 connection, after the name lookup.
     pub connect: Duration,
     /// For one request and its answer.
     pub request: Duration,
@@ -64,17 +77,13 @@ pub enum ConfigError {
 }
 
 impl ClientConfig {
-    /// Creates a configuration from a comma-separated list of addresses.
+    /// Creates a configuration from addresses that are separated by commas, blanks or line breaks.
     ///
     /// # Errors
     /// If the list is empty, an item is not `host:port`, or an address is listed twice.
     pub fn parse(nodes: &str) -> Result<ClientConfig, ConfigError> {
         let mut addresses: Vec<String> = Vec::new();
-        for address in nodes
-            .split(',')
-            .map(str::trim)
-            .filter(|address| !address.is_empty())
-        {
+        for address in input::split_addresses(nodes) {
             check_address(address)?;
             if addresses.iter().any(|other| other == address) {
                 return Err(ConfigError::Repeated(address.to_owned()));

@@ -109,6 +109,7 @@ pub(crate) async fn status(
     volume: Option<VolumeId>,
     timeouts: &Timeouts,
 ) -> Result<NodeStatus, CallError> {
+    node.resolve().await?;
     let patience = timeouts.connect + timeouts.request;
     let volume = volume.map(|volume| uuid_to_wire(volume.0)).unwrap_or_default();
     let reply = within(patience, node.segment().status(v1::StatusRequest { volume })).await?;

@@ -11,7 +11,8 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
-use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::Certificate;
 
 /// The most that one system call reads of a TLS connection.
 const READ_BYTES: usize = 32 << 10;
@@ -94,10 +95,7 @@ impl Connected for Connection {
 }
 
 fn is_for_servers(certificate: &CertificateDer<'_>) -> bool {
-    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
-        return false;
-    };
-    matches!(certificate.extended_key_usage(), Ok(Some(usage)) if usage.value.server_auth)
+    Certificate::parse(certificate).is_some_and(|parsed| parsed.is_for_servers)
 }
 
 impl AsyncRead for Connection {

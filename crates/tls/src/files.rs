@@ -1,5 +1,6 @@
 //! The certificate files of one side of a connection, and their content.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,6 +10,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, version};
+
+use crate::Certificate;
 
 /// ALPN name of HTTP/2, which gRPC uses.
 pub(crate) const HTTP2: &[u8] = b"h2";
@@ -83,14 +86,16 @@ impl TlsFiles {
 
     pub(crate) fn read(&self) -> Result<Loaded, TlsError> {
         let mut roots = RootCertStore::empty();
-        for certificate in certificates("authority", &self.authority)? {
-            let added = roots.add(certificate);
+        let authorities = certificates("authority", &self.authority)?;
+        for certificate in &authorities {
+            let added = roots.add(certificate.clone());
             added.map_err(|error| file_error("authority", &self.authority, error))?;
         }
         let roots = Arc::new(roots);
         let chain = certificates("certificate", &self.certificate)?;
-        let key =
-            PrivateKeyDer::from_pem_file(&self.key).map_err(|error| file_error("key", &self.key, error))?;
+        let dates = Dates::of(&chain, &authorities);
+        let key = PrivateKeyDer::from_pem_slice(&read_pem("key", &self.key)?)
+            .map_err(|error| file_error("key", &self.key, error))?;
         let mismatch = |error: rustls::Error| TlsError::Pair {
             certificate: self.certificate.clone(),
             key: self.key.clone(),
@@ -118,6 +123,7 @@ impl TlsFiles {
         Ok(Loaded {
             server: Arc::new(server),
             client: Arc::new(client),
+            dates,
         })
     }
 }
@@ -129,11 +135,49 @@ pub(crate) type Stamp = [Option<(u64, SystemTime)>; 3];
 pub(crate) struct Loaded {
     pub server: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
+    pub dates: Dates,
 }
 
-fn certificates(what: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
+/// When certificates expire, in seconds since 1970. `None` if they cannot be parsed.
+pub(crate) struct Dates {
+    /// The earliest of the chain.
+    pub certificate: Option<i64>,
+    pub authority: Option<i64>,
+}
+
+impl Dates {
+    fn of(chain: &[CertificateDer<'_>], authorities: &[CertificateDer<'_>]) -> Dates {
+        let [chain, authorities] = [chain, authorities]
+            .map(|all| Vec::from_iter(all.iter().filter_map(|der| Certificate::parse(der))));
+        // A bundle may have authorities that are not used here. They count only if none has issued the chain.
+        let authority = authorities.iter().min_by_key(|authority| {
+            (
+                chain.iter().all(|own| own.issuer != authority.subject),
+                authority.expires_at,
+            )
+        });
+        Dates {
+            certificate: chain.iter().map(|own| own.expires_at).min(),
+            authority: authority.map(|authority| authority.expires_at),
+        }
+    }
+}
+
+fn read_pem(what: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
+    let content = match input::read_text(path) {
+        // The comments around the sections may be in any encoding.
+        Err(error) if error.kind() == ErrorKind::InvalidData => std::fs::read(path),
+        text => text.map(String::into_bytes),
+    };
+    content.map_err(|error| file_error(what, path, error))
+}
+
+pub(crate) fn certificates(
+    what: &'static str,
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&read_pem(what, path)?)
+        .collect::<Result<_, _>>()
         .map_err(|error| file_error(what, path, error))?;
     if certificates.is_empty() {
         return Err(file_error(what, path, "no PEM certificate found"));

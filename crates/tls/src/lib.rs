@@ -4,6 +4,8 @@
 //! * [`TlsFiles`]: the three files that a process is configured with
 //! * [`Tls`]: their content, read again when they change, so that certificates are renewed without a restart
 //! * [`channel`], [`connect`]: the client side
+//! * [`resolve`]: name lookups, and the addresses that are used while they fail
+//! * [`Certificate`], [`Expiry`]: the content of a certificate, and the warning before a credential expires
 //! * [`incoming`]: the server side
 //! * [`BlockingConnection`]: an established connection on a thread without a runtime
 //!
@@ -11,15 +13,22 @@
 //! checked again: an expired or replaced certificate affects only new connections.
 
 mod blocking;
+mod certificate;
 mod channel;
 mod connection;
+mod expiry;
 mod files;
 mod incoming;
+mod lookup;
+mod tcp;
 mod tls;
 
 pub use blocking::{BlockingConnection, CancelOnDrop, Received};
-pub use channel::{channel, connect};
+pub use certificate::{Certificate, is_valid_host};
+pub use channel::{channel, connect, connect_within};
 pub use connection::{Caller, Connection, Peer};
+pub use expiry::{Expiry, ExpiryWarnings};
 pub use files::{TlsError, TlsFiles};
 pub use incoming::{Accepted, incoming};
+pub use lookup::{LookupSettings, resolve};
 pub use tls::Tls;

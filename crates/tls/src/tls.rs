@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::files::{Loaded, Stamp};
-use crate::{TlsError, TlsFiles};
+use crate::{Expiry, TlsError, TlsFiles};
 
 /// One side's certificates. Clones share them.
 #[derive(Clone)]
@@ -37,6 +37,32 @@ impl Tls {
             files,
             current: Mutex::new(Current { loaded, stamp }),
         })))
+    }
+
+    /// Returns when the certificate for new connections expires, in seconds since 1970.
+    pub fn certificate_expires_at(&self) -> Option<i64> {
+        self.with_current(|loaded| loaded.dates.certificate)
+    }
+
+    /// Returns when the authority's certificate expires, in seconds since 1970.
+    pub fn authority_expires_at(&self) -> Option<i64> {
+        self.with_current(|loaded| loaded.dates.authority)
+    }
+
+    /// Returns both dates, named by their files.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        let files = &self.0.files;
+        let dates = [
+            ("certificate", &files.certificate, self.certificate_expires_at()),
+            ("authority", &files.authority, self.authority_expires_at()),
+        ];
+        let expiries = dates.into_iter().filter_map(|(kind, path, at)| {
+            Some(Expiry {
+                credential: format!("the {kind} in {}", path.display()),
+                at: at?,
+            })
+        });
+        expiries.collect()
     }
 
     pub(crate) fn server(&self) -> Arc<ServerConfig> {

@@ -5,9 +5,11 @@
 //! * [`reading`]: pages come from the nodes
 //! * [`watching`]: periodic checks, with their warnings and status
 //! * [`succession`]: leases, claims and changes of role
+//! * [`lookups`]: the addresses of nodes that have host names
 //! * [`replica`]: a replica's main thread, in place of shipping
 //! * [`slots`], [`without_worker`]: requests that other processes send themselves
 
+pub mod lookups;
 pub mod pacing;
 mod reading;
 mod replica;

@@ -506,7 +506,6 @@ pub fn peer_channel(address: &str, tls: Option<&Tls>) -> Option<Channel> {
         .keep_alive_timeout(KEEPALIVE)
         .max_frame_size(crate::node::FRAME_BYTES)
         .initial_stream_window_size(crate::node::STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(crate::node::CONNECTION_WINDOW_BYTES)
-        .tcp_nodelay(true);
+        .initial_connection_window_size(crate::node::CONNECTION_WINDOW_BYTES);
     Some(tls::channel(endpoint, tls))
 }

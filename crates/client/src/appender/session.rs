@@ -137,10 +137,8 @@ impl Session {
         let token = transport.token.as_ref().map(TokenFile::token).transpose();
         token.map_err(|error| CallError::NotAllowed(error.to_string()))?;
         let address = self.link.node().address;
-        let connecting = tls::connect(&address, transport.tls.as_ref());
-        tokio::time::timeout(transport.timeouts.connect, connecting)
+        tls::connect_within(&address, transport.tls.as_ref(), transport.timeouts.connect)
             .await
-            .unwrap_or_else(|elapsed| Err(elapsed.into()))
             .map_err(|error| CallError::Unreachable(error.to_string()))
     }
 
