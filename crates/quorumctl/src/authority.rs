@@ -12,7 +12,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use rcgen::{
@@ -20,7 +20,8 @@ use rcgen::{
     KeyUsagePurpose,
 };
 use time::{Duration, OffsetDateTime};
-use token::{Claims, SigningKey};
+use tls::Certificate;
+use token::{Claims, SigningKey, TokenError, TokenKeys};
 
 /// How long the authority is valid.
 const AUTHORITY_DAYS: u32 = 3650;
@@ -58,26 +59,28 @@ pub enum Subject<'a> {
 pub fn init(dir: &Path) -> Result<(), PkiError> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(|source| file_error(dir, source))?;
+    for path in ["ca.key", "ca.pem", "token.key", "token.pub"].map(|name| dir.join(name)) {
+        if path.exists() {
+            let why = "it already exists; create a new authority in a new directory";
+            return Err(file_error(
+                &path,
+                io::Error::new(io::ErrorKind::AlreadyExists, why),
+            ));
+        }
+    }
     let key = KeyPair::generate()?;
     let mut params = params("pg_quorum authority", AUTHORITY_DAYS, &[])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let certificate = params.self_signed(&key)?;
-    write(dir.join("ca.key"), &key.serialize_pem(), 0o600, Existing::Refuse)?;
-    write(dir.join("ca.pem"), &certificate.pem(), 0o644, Existing::Refuse)?;
     let pair = SigningKey::generate().map_err(PkiError::Token)?;
-    write(
-        dir.join("token.key"),
-        &line(&pair.secret),
-        0o600,
-        Existing::Refuse,
-    )?;
-    write(
-        dir.join("token.pub"),
-        &line(&pair.public),
-        0o644,
-        Existing::Refuse,
-    )
+    let drafts = [
+        Draft::write(dir.join("ca.key"), &key.serialize_pem(), 0o600)?,
+        Draft::write(dir.join("ca.pem"), &certificate.pem(), 0o644)?,
+        Draft::write(dir.join("token.key"), &line(&pair.secret), 0o600)?,
+        Draft::write(dir.join("token.pub"), &line(&pair.public), 0o644)?,
+    ];
+    drafts.iter().try_for_each(Draft::create)
 }
 
 fn line(text: &str) -> String {
@@ -87,16 +90,19 @@ fn line(text: &str) -> String {
 /// Creates or replaces `NAME.token`. Running processes switch to the new token.
 ///
 /// # Errors
-/// The directory has no `token.key`, or cannot be written to.
+/// The directory has no `token.key` that belongs to its `token.pub`, or cannot be written to.
 pub fn issue_token(dir: &Path, name: &str, claims: &Claims) -> Result<(), PkiError> {
     let key = SigningKey::parse(&read(&dir.join("token.key"))?).map_err(PkiError::Token)?;
     let token = key.sign(claims).map_err(PkiError::Token)?;
-    write(
-        dir.join(format!("{name}.token")),
-        &line(&token),
-        0o600,
-        Existing::Replace,
-    )
+    if let Ok(keys) = TokenKeys::load(dir.join("token.pub"))
+        && keys.verify(&token, OffsetDateTime::UNIX_EPOCH) == Err(TokenError::NotSigned)
+    {
+        return Err(unusable(
+            &dir.join("token.key"),
+            "it does not belong to any key in token.pub",
+        ));
+    }
+    Draft::write(dir.join(format!("{name}.token")), &line(&token), 0o600)?.replace()
 }
 
 /// Creates or replaces `NAME.pem` and `NAME.key`. Running processes use the new files for new connections.
@@ -104,8 +110,14 @@ pub fn issue_token(dir: &Path, name: &str, claims: &Claims) -> Result<(), PkiErr
 /// # Errors
 /// The directory has no authority, or cannot be written to, or a host is invalid.
 pub fn issue(dir: &Path, name: &str, subject: Subject<'_>, days: u32) -> Result<(), PkiError> {
-    let authority_key = KeyPair::from_pem(&read(&dir.join("ca.key"))?)?;
-    let authority = Issuer::from_ca_cert_pem(&read(&dir.join("ca.pem"))?, authority_key)?;
+    let file = |extension| dir.join(format!("{name}.{extension}"));
+    if ["ca", "token"].iter().any(|own| name.eq_ignore_ascii_case(own)) {
+        return Err(unusable(
+            &file("key"),
+            "this is the authority's own key; choose another name",
+        ));
+    }
+    let authority = issuer(dir)?;
     let client = ExtendedKeyUsagePurpose::ClientAuth;
     let (hosts, purposes) = match subject {
         Subject::Node { hosts } => (hosts, vec![ExtendedKeyUsagePurpose::ServerAuth, client]),
@@ -117,9 +129,29 @@ pub fn issue(dir: &Path, name: &str, subject: Subject<'_>, days: u32) -> Result<
     params.use_authority_key_identifier_extension = true;
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &authority)?;
-    let file = |extension| dir.join(format!("{name}.{extension}"));
-    write(file("key"), &key.serialize_pem(), 0o600, Existing::Replace)?;
-    write(file("pem"), &certificate.pem(), 0o644, Existing::Replace)
+    // Both are written first, so that a full disk does not leave a new key beside the old certificate.
+    let drafts = [
+        Draft::write(file("key"), &key.serialize_pem(), 0o600)?,
+        Draft::write(file("pem"), &certificate.pem(), 0o644)?,
+    ];
+    drafts.iter().try_for_each(Draft::replace)
+}
+
+/// While an authority is being replaced, `ca.pem` has several certificates.
+fn issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, PkiError> {
+    let key = KeyPair::from_pem(&read(&dir.join("ca.key"))?)?;
+    let all =
+        Certificate::read_all(&dir.join("ca.pem")).map_err(|error| unusable(dir, &error.to_string()))?;
+    match all
+        .into_iter()
+        .find(|authority| authority.public_key == key.public_key_raw())
+    {
+        Some(own) => Ok(Issuer::from_ca_cert_der(&own.der.into(), key)?),
+        None => Err(unusable(
+            &dir.join("ca.key"),
+            "it does not belong to any certificate in ca.pem",
+        )),
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "a certificate's dates")]
@@ -133,31 +165,57 @@ fn params(name: &str, days: u32, hosts: &[String]) -> Result<CertificateParams, 
     Ok(params)
 }
 
-#[derive(Clone, Copy)]
-enum Existing {
-    Refuse,
-    Replace,
+/// A file under a temporary name, so that no process reads half of it.
+struct Draft {
+    temporary: PathBuf,
+    path: PathBuf,
 }
 
-/// Writes the file under another name and then renames it, so that no process reads half a file.
-fn write(path: PathBuf, text: &str, mode: u32, existing: Existing) -> Result<(), PkiError> {
-    let beside = path.with_added_extension("new");
-    let written = || {
-        let _ = fs::remove_file(&beside);
-        let mut options = OpenOptions::new();
-        let mut file = options.write(true).create_new(true).mode(mode).open(&beside)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        match existing {
-            Existing::Replace => fs::rename(&beside, &path),
-            Existing::Refuse => fs::hard_link(&beside, &path).and_then(|()| fs::remove_file(&beside)),
-        }
-    };
-    written().map_err(|source| file_error(&path, source))
+impl Draft {
+    /// If `path` exists, the draft gets its owner and mode, so that the programs that use it can read the new file.
+    fn write(path: PathBuf, text: &str, mode: u32) -> Result<Draft, PkiError> {
+        let temporary = path.with_added_extension(format!("{}.new", uuid::Uuid::new_v4()));
+        let draft = Draft { temporary, path };
+        let write = || {
+            let mut options = OpenOptions::new();
+            let mut file = options
+                .write(true)
+                .create_new(true)
+                .mode(mode)
+                .open(&draft.temporary)?;
+            if let Ok(old) = draft.path.metadata() {
+                fchown(&file, Some(old.uid()), Some(old.gid()))?;
+                file.set_permissions(old.permissions())?;
+            }
+            file.write_all(text.as_bytes())?;
+            file.sync_all()
+        };
+        write().map_err(|source| file_error(&draft.path, source))?;
+        Ok(draft)
+    }
+
+    /// Fails if the file exists.
+    fn create(&self) -> Result<(), PkiError> {
+        fs::hard_link(&self.temporary, &self.path).map_err(|source| file_error(&self.path, source))
+    }
+
+    fn replace(&self) -> Result<(), PkiError> {
+        fs::rename(&self.temporary, &self.path).map_err(|source| file_error(&self.path, source))
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
+
+fn unusable(path: &Path, why: &str) -> PkiError {
+    file_error(path, io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
 fn read(path: &Path) -> Result<String, PkiError> {
-    fs::read_to_string(path).map_err(|source| file_error(path, source))
+    input::read_text(path).map_err(|source| file_error(path, source))
 }
 
 fn file_error(path: &Path, source: io::Error) -> PkiError {

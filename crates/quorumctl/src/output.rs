@@ -1,9 +1,12 @@
 //! Output of `quorumctl`: text for people, JSON for scripts.
 
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use tls::Expiry;
 
 pub(super) fn print_json<T: Serialize>(value: &T) -> Result<()> {
     print_text(&format!("{}\n", serde_json::to_string_pretty(value)?))
@@ -15,6 +18,26 @@ pub(super) fn print_text(text: &str) -> Result<()> {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// Warns of the credentials that expire soon, once for each.
+pub(super) fn warn_of_expiries(expiries: impl IntoIterator<Item = Expiry>) {
+    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    for expiry in expiries {
+        let Some(warning) = expiry.warning() else { continue };
+        if warned.insert(expiry.credential) {
+            eprintln!("quorumctl: warning: {warning}");
+        }
+    }
+}
+
+/// Prints problems to standard error, and returns whether there are none.
+pub(super) fn report_problems(problems: &[String]) -> bool {
+    for problem in problems {
+        eprintln!("quorumctl: {problem}");
+    }
+    problems.is_empty()
 }
 
 /// Asks the user, and returns whether the answer is "yes".

@@ -15,6 +15,11 @@ fn path(token: &Path, volume: VolumeId) -> PathBuf {
     token.with_file_name(format!("{PREFIX}{volume}.token"))
 }
 
+/// Returns the volume that a token with this base name must be for.
+pub fn volume_of(name: &str) -> Option<VolumeId> {
+    name.strip_prefix(PREFIX)?.parse().ok().map(VolumeId)
+}
+
 fn directory(token: &Path) -> PathBuf {
     token.with_file_name(".")
 }

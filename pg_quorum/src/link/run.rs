@@ -13,7 +13,7 @@ use super::reading::pages;
 use super::reading::read_point::ReadPoints;
 use super::shipping::local_wal::LocalWalError;
 use super::shipping::worker;
-use super::watching::archive_watch;
+use super::watching::{archive_watch, credential_watch};
 use super::{LinkSettings, replica, succession};
 use crate::os::thread::spawn_quiet_thread;
 use crate::pg::process::{postmaster_death, worker as process};
@@ -78,6 +78,10 @@ fn run_replica(state: &'static SharedState, epochs: watch::Sender<Arc<Attachment
             epochs.subscribe(),
             settings.transport.clone(),
         ));
+        tokio::spawn(credential_watch::run(
+            epochs.borrow().volume,
+            settings.transport.clone(),
+        ));
         let link = replica::ReplicaLink::start(state, epochs, settings)?;
         state.set_link(LinkState::Running);
         link.run().await
@@ -101,6 +105,10 @@ fn run_wal_path(
         tokio::spawn(archive_watch::run(
             state,
             epochs.subscribe(),
+            settings.transport.clone(),
+        ));
+        tokio::spawn(credential_watch::run(
+            epochs.borrow().volume,
             settings.transport.clone(),
         ));
         let worker = worker::Worker::start(state, epochs, settings.clone(), read_points)?;

@@ -1,20 +1,26 @@
 //! `quorumctl pki`: creates a private certificate authority, and certificates and tokens issued by it.
 
-use std::path::{Path, PathBuf};
+mod renewal;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, Subcommand, ValueEnum};
+use input::{Days, Seconds};
 use serde::Serialize;
 use time::OffsetDateTime;
-use tls::Tls;
+use tls::{Tls, is_valid_host};
 use token::{Claims, Role, TokenFile};
-use types::VolumeId;
 
-use crate::authority::{Subject, init, issue, issue_token};
+use crate::authority::{PkiError, Subject, init, issue, issue_token};
 use crate::invocation::Invocation;
 use crate::known_nodes::KnownNodes;
-use crate::output::{print_json, print_text};
+use crate::output::{print_json, print_text, warn_of_expiries};
+
+const DAY_SECONDS: u64 = 86_400;
+const MAX_CERTIFICATE_DAYS: u32 = 365_000;
 
 #[derive(Subcommand, Debug)]
 pub enum PkiCommand {
@@ -34,10 +40,11 @@ pub enum PkiCommand {
         #[command(flatten)]
         certificate: CertificateOptions,
         /// The base name of the files: DIR/NAME.pem and DIR/NAME.key
-        #[arg(long, default_value = "node")]
+        #[arg(long, default_value = "node", value_parser = base_name)]
         name: String,
-        /// A host name or IP address at which others reach the node; may be given several times
-        #[arg(long = "host", value_name = "HOST", required = true)]
+        /// A host name or IP address at which others reach the node; may be given several times [default: those of the
+        /// certificate that is renewed]
+        #[arg(long = "host", value_name = "HOST", value_delimiter = ',', value_parser = host)]
         hosts: Vec<String>,
     },
     /// Create or renew a certificate for a compute or for quorumctl
@@ -46,28 +53,14 @@ pub enum PkiCommand {
         #[command(flatten)]
         certificate: CertificateOptions,
         /// The base name of the files: DIR/NAME.pem and DIR/NAME.key
-        #[arg(long, default_value = "compute")]
+        #[arg(long, default_value = "compute", value_parser = base_name)]
         name: String,
     },
     /// Create or renew a token, which permits a compute or a tool to access one volume on nodes that have --token-key
     #[command(
-        after_help = "Example:\n  quorumctl pki token --dir /etc/pg_quorum/pki --name primary\n  quorumctl --volume 6f9619ff-8b86-4d01-b42d-00cf4fc964ff pki token --dir /etc/pg_quorum/pki --name backup --role reader\n\nWithout --volume, the token is for a new volume, which the first start of the server that uses the token creates."
+        after_help = "Example:\n  quorumctl pki token --dir /etc/pg_quorum/pki --name primary\n  quorumctl --volume 6f9619ff-8b86-4d01-b42d-00cf4fc964ff pki token --dir /etc/pg_quorum/pki --name backup --role reader\n\nIf DIR/NAME.token exists, it is renewed with the same volume and role. Otherwise, without --volume, the token is for a new\nvolume, which the first start of the server that uses the token creates."
     )]
-    Token {
-        /// The directory of the authority
-        #[arg(long, value_name = "DIR")]
-        dir: PathBuf,
-        /// The base name of the file: DIR/NAME.token. It also identifies the bearer in the nodes' logs
-        #[arg(long, default_value = "compute")]
-        name: String,
-        /// The token's role: a compute may create, take and write the volume; a reader may export it and see its state
-        #[arg(long, value_enum, default_value_t = TokenRole::Compute)]
-        role: TokenRole,
-        /// How long the token is valid: a number followed by s, m, h or d. Replace the file before it expires: running
-        /// servers switch to the new token
-        #[arg(long, value_name = "TIME", default_value = "365d", value_parser = lasting)]
-        lasts: Duration,
-    },
+    Token(TokenOptions),
     /// Use --tls-ca, --tls-cert, --tls-key and --token as the defaults for the nodes of --nodes from now on; without
     /// these options, connect to these nodes in the clear
     #[command(
@@ -81,9 +74,33 @@ pub struct CertificateOptions {
     /// The directory of the authority
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// How long the certificate is valid
-    #[arg(long, value_name = "DAYS", default_value_t = 825)]
+    /// How long the certificate is valid, in days or with a unit, such as 2years
+    #[arg(long, value_name = "DAYS", default_value = "825", value_parser = whole_days)]
     days: u32,
+    /// Replace existing files even if their users could not work with the new ones
+    #[arg(long)]
+    replace: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct TokenOptions {
+    /// The directory of the authority
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// The base name of the file: DIR/NAME.token. It also identifies the bearer in the nodes' logs
+    #[arg(long, default_value = "compute", value_parser = base_name)]
+    name: String,
+    /// The token's role: a compute may create, take and write the volume; a reader may export it and see its state
+    /// [default: that of the token that is renewed, else compute]
+    #[arg(long, value_enum)]
+    role: Option<TokenRole>,
+    /// How long the token is valid, such as 12h or 90d. Replace the file before it expires: running servers switch to the
+    /// new token
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = lasting)]
+    lasts: Duration,
+    /// Ignore an existing token: the new one may have another volume or role
+    #[arg(long)]
+    replace: bool,
 }
 
 /// The role that a token grants.
@@ -104,17 +121,42 @@ impl From<TokenRole> for Role {
 
 /// Parses a duration such as `90d`, `12h`, `30m` or `45s`.
 fn lasting(text: &str) -> Result<Duration, String> {
-    let wanted = || "expected a number followed by s, m, h or d, such as 90d".to_owned();
-    let (at, unit) = text.char_indices().next_back().ok_or_else(wanted)?;
-    let number: u32 = text[..at].parse().map_err(|_| wanted())?;
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3600,
-        'd' => 86_400,
-        _ => return Err(wanted()),
-    };
-    Ok(Duration::from_secs(u64::from(number) * seconds))
+    if text.trim().parse::<u64>().is_ok() {
+        return Err("expected a unit, as in 12h or 90d".to_owned());
+    }
+    let lasts = text.parse::<Seconds>().map_err(|error| error.to_string())?.0;
+    if lasts.as_secs() == 0 {
+        return Err("expected at least one second".to_owned());
+    }
+    Ok(lasts)
+}
+
+/// Rounds up.
+fn whole_days(text: &str) -> Result<u32> {
+    let days = u32::try_from(text.parse::<Days>()?.0.as_secs().div_ceil(DAY_SECONDS)).ok();
+    days.filter(|days| (1..=MAX_CERTIFICATE_DAYS).contains(days))
+        .with_context(|| format!("expected 1 to {MAX_CERTIFICATE_DAYS} days"))
+}
+
+fn base_name(text: &str) -> Result<String> {
+    ensure!(
+        !text.is_empty() && !text.contains('/'),
+        "invalid name: expected a file name without a directory"
+    );
+    Ok(text.to_owned())
+}
+
+/// Returns the host as a certificate shows it.
+fn host(text: &str) -> Result<String> {
+    let text = text.trim();
+    if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return Ok(address.to_string());
+    }
+    ensure!(
+        is_valid_host(text),
+        "invalid host: expected a name or an IP address, without a port"
+    );
+    Ok(text.to_owned())
 }
 
 /// A new token, as printed.
@@ -136,7 +178,7 @@ struct Made {
 pub fn run(invocation: &Invocation<'_>, command: &PkiCommand) -> Result<bool> {
     let (dir, name) = match command {
         PkiCommand::Init { dir } => {
-            init(dir)?;
+            init(dir).map_err(without_source)?;
             (dir, "ca")
         }
         PkiCommand::Node {
@@ -144,21 +186,20 @@ pub fn run(invocation: &Invocation<'_>, command: &PkiCommand) -> Result<bool> {
             name,
             hosts,
         } => {
-            issue(&certificate.dir, name, Subject::Node { hosts }, certificate.days)?;
+            let hosts = &renewal::node_hosts(certificate, name, hosts)?;
+            issue(&certificate.dir, name, Subject::Node { hosts }, certificate.days)
+                .map_err(without_source)?;
             (&certificate.dir, name.as_str())
         }
         PkiCommand::Compute { certificate, name } => {
-            issue(&certificate.dir, name, Subject::Compute, certificate.days)?;
+            renewal::check_compute(certificate, name)?;
+            issue(&certificate.dir, name, Subject::Compute, certificate.days).map_err(without_source)?;
             (&certificate.dir, name.as_str())
         }
-        PkiCommand::Token {
-            dir,
-            name,
-            role,
-            lasts,
-        } => return make_token(invocation, dir, name, (*role).into(), *lasts),
+        PkiCommand::Token(options) => return make_token(invocation, options),
         PkiCommand::Use => return use_from_now_on(invocation),
     };
+    warn_of_expiries(renewal::expiries(dir));
     let made = Made {
         certificate: dir.join(format!("{name}.pem")),
         key: dir.join(format!("{name}.key")),
@@ -175,23 +216,25 @@ pub fn run(invocation: &Invocation<'_>, command: &PkiCommand) -> Result<bool> {
     Ok(true)
 }
 
+/// The message includes its source, which would be printed again.
+fn without_source(error: PkiError) -> anyhow::Error {
+    anyhow!("{error}")
+}
+
 #[expect(clippy::disallowed_methods, reason = "a token's end")]
-fn make_token(
-    invocation: &Invocation<'_>,
-    dir: &Path,
-    name: &str,
-    role: Role,
-    lasts: Duration,
-) -> Result<bool> {
+fn make_token(invocation: &Invocation<'_>, options: &TokenOptions) -> Result<bool> {
+    let TokenOptions { dir, name, .. } = options;
+    let (volume, role) = renewal::token_rights(options, invocation.volume)?;
     let claims = Claims {
-        volume: invocation.volume.unwrap_or_else(VolumeId::random),
+        volume,
         role,
-        bearer: name.to_owned(),
+        bearer: name.clone(),
         expires: OffsetDateTime::now_utc()
-            .checked_add(lasts.try_into().context("--lasts")?)
+            .checked_add(options.lasts.try_into().context("--lasts")?)
             .context("--lasts: the expiry date is out of range")?,
     };
-    issue_token(dir, name, &claims)?;
+    issue_token(dir, name, &claims).map_err(without_source)?;
+    warn_of_expiries(renewal::expiries(dir));
     let made = MadeToken {
         token: dir.join(format!("{name}.token")),
         volume: claims.volume.to_string(),
@@ -215,10 +258,15 @@ fn make_token(
 fn use_from_now_on(invocation: &Invocation<'_>) -> Result<bool> {
     let nodes = invocation.addresses()?;
     if let Some(files) = &invocation.tls {
-        Tls::load(files.clone())?;
+        warn_of_expiries(Tls::load(files.clone())?.expiries());
     }
     if let Some(token) = &invocation.token {
+        ensure!(
+            invocation.tls.is_some(),
+            "--token requires --tls-ca, --tls-cert and --tls-key"
+        );
         TokenFile::new(token.clone()).token()?;
+        warn_of_expiries(renewal::token_expiry(token));
     }
     let path = KnownNodes::path().context("could not store the defaults: this user has no home directory")?;
     let mut known = KnownNodes::read(&path)?;
@@ -240,7 +288,7 @@ mod tests {
     fn times_have_a_unit() {
         assert_eq!(lasting("90d"), Ok(Duration::from_secs(90 * 86_400)));
         assert_eq!(lasting("5s"), Ok(Duration::from_secs(5)));
-        for bad in ["", "d", "5", "-5s", "5 y", "5ä"] {
+        for bad in ["", "d", "5", "-5s", "0s", "5ä"] {
             assert!(lasting(bad).is_err(), "{bad}");
         }
     }
