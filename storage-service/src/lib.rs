@@ -7,12 +7,14 @@
 //! * [`services`]: the gRPC services, and the framed streams
 //! * [`access`]: access control
 //! * [`metrics`]: metrics for Prometheus
+//! * [`descriptors`]: the process's limit of open files
 //! * [`disk`]: files, and disks that fail for tests
 
 mod abort;
 pub mod access;
 pub mod clock;
 pub mod derived;
+pub mod descriptors;
 pub mod disk;
 pub mod log;
 pub mod metrics;

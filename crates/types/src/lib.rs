@@ -12,6 +12,7 @@ mod lsn;
 mod membership;
 mod page;
 mod pg_major;
+mod renaming;
 mod volume_name;
 mod wal_file;
 
@@ -26,5 +27,6 @@ pub use page::{
     BLOCK_SIZE, DatabaseKey, ForkNumber, PAGE_KEY_BYTES, PageKey, RelFileNode, RelFork, SlruKind,
 };
 pub use pg_major::{PgMajor, UnsupportedMajor};
+pub use renaming::Renaming;
 pub use volume_name::{InvalidVolumeName, VolumeName};
 pub use wal_file::{wal_file_name, wal_file_start};

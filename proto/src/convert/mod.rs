@@ -6,6 +6,7 @@ mod clone;
 mod common;
 mod content;
 mod peer;
+mod renaming;
 mod segment;
 mod slots;
 mod succession;

@@ -16,10 +16,12 @@
 //! second.
 
 mod refusals;
+mod servers;
 
 use std::fmt;
 use std::sync::Arc;
 
+use quorum::succession::ServerReport;
 use time::OffsetDateTime;
 use tls::{Caller, Peer};
 use token::{Claims, Role, TokenKeys};
@@ -28,6 +30,7 @@ use tonic::{Request, Status};
 use types::{NodeName, VolumeId};
 
 pub use refusals::Refusals;
+pub use servers::{SeenServer, SeenServers};
 
 /// The prefix of a token in the `authorization` header.
 const SCHEME: &str = "Bearer ";
@@ -45,6 +48,7 @@ pub struct Access {
     node: NodeName,
     keys: Option<TokenKeys>,
     pub refusals: Refusals,
+    pub servers: SeenServers,
 }
 
 /// The permissions of a request, kept among its extensions.
@@ -53,6 +57,8 @@ pub struct Grant {
     access: Arc<Access>,
     caller: Option<Caller>,
     token: Option<MetadataValue<Ascii>>,
+    /// As the caller states it.
+    certificate_expires_at: Option<i64>,
 }
 
 impl Access {
@@ -62,6 +68,7 @@ impl Access {
             node,
             keys,
             refusals: Refusals::default(),
+            servers: SeenServers::default(),
         }
     }
 
@@ -75,6 +82,10 @@ impl Access {
             access: Arc::clone(self),
             caller: request.extensions().get::<Caller>().copied(),
             token: request.metadata().get("authorization").cloned(),
+            certificate_expires_at: request
+                .metadata()
+                .get(proto::CERTIFICATE_EXPIRY_HEADER)
+                .and_then(|value| value.to_str().ok()?.parse().ok()),
         };
         grant.check(None)?;
         request.extensions_mut().insert(grant);
@@ -98,6 +109,7 @@ impl Access {
             access: Arc::clone(self),
             caller: Some(caller),
             token: None,
+            certificate_expires_at: None,
         };
         without_token.with_token(token)
     }
@@ -172,6 +184,24 @@ impl Grant {
         }
         let reason = "the node is a spare for all volumes, so the request needs a storage node's certificate";
         Err(self.refuse(Denial::NotPermitted(reason.to_owned())))
+    }
+
+    /// Records when the credentials of a server's announcement expire.
+    pub fn note_server(&self, volume: VolumeId, report: &ServerReport) {
+        let claims = self.access.keys.as_ref().and_then(|keys| self.claims(keys).ok());
+        let server = SeenServer {
+            volume,
+            name: report.name.clone(),
+            token_expires_at: claims.map(|claims| claims.expires.unix_timestamp()),
+            certificate_expires_at: self.certificate_expires_at,
+        };
+        self.access.servers.note(report.compute, server);
+    }
+
+    /// Returns the recent servers of the volumes that the request may read.
+    pub fn visible_servers(&self) -> impl Iterator<Item = SeenServer> {
+        let servers = self.access.servers.recent().into_iter();
+        servers.filter(|server| self.could_read(Some(server.volume)))
     }
 
     fn is_for_all_volumes(&self) -> bool {

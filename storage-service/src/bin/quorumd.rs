@@ -1,23 +1,26 @@
 //! `quorumd`: a storage node, or all six of them in one process.
 
 use std::collections::BTreeSet;
-use std::num::{NonZeroU64, NonZeroUsize};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Parser, ValueEnum};
+use input::{Milliseconds, Period, Seconds, Size};
 use quorum::write_quorum;
 use serde::Deserialize;
 use storage_service::derived::RedoThreads;
-use storage_service::metrics::Endpoint;
+use storage_service::descriptors;
+use storage_service::metrics::{Endpoint, log_warnings};
 use storage_service::node::{ArchiveOptions, Node, NodeConfig};
 use tls::{Tls, TlsFiles};
 use token::TokenKeys;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use toml::Spanned;
+use toml::de::DeTable;
 use tracing_subscriber::EnvFilter;
 use types::Lsn;
 
@@ -26,6 +29,8 @@ use types::Lsn;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// A storage node of pg_quorum.
+///
+/// Sizes and durations take a unit, as in 16GB or 30s. A bare number has the unit that the flag shows.
 ///
 /// Examples:
 ///   quorumd --node az1-1 --az az1 --listen 127.0.0.1:7101 --data /var/lib/quorumd
@@ -89,26 +94,26 @@ struct Flags {
 
     /// Treat a silent owner as alive for this long while it starts. A running server sets its own lease.
     #[arg(long, value_name = "MS")]
-    lease_ms: Option<u64>,
+    lease_ms: Option<Milliseconds>,
     /// Close a segment that has had no request for this long (default: ten minutes). The next request opens it.
     #[arg(long, value_name = "MS")]
-    close_after_ms: Option<u64>,
+    close_after_ms: Option<Milliseconds>,
     /// Keep snapshots and log so that `quorumctl volume clone --until` can go back this far (default: 0).
     #[arg(long, value_name = "SECONDS")]
-    backtrack_seconds: Option<u64>,
+    backtrack_seconds: Option<Seconds>,
     /// Keep at least this much log, even if nothing needs it.
     #[arg(long, value_name = "BYTES")]
-    log_retention_bytes: Option<u64>,
+    log_retention_bytes: Option<Size>,
     /// Keep at most this much log for a member or an archive that is away (default: 16 GB). A member that lacks more must
     /// be replaced, and the archive gets a gap. The last tenth of the disk is never used for this.
     #[arg(long, value_name = "BYTES")]
-    kept_log: Option<u64>,
+    kept_log: Option<Size>,
     /// Read all log and all pages this often, and mend what is damaged (default: 604800, one week). 0 turns this off.
     #[arg(long, value_name = "SECONDS")]
-    scrub_seconds: Option<u64>,
+    scrub_seconds: Option<Seconds>,
     /// Send pages to a peer at no more than this rate. The node also slows down by itself when commits suffer.
     #[arg(long, value_name = "BYTES")]
-    copy_bytes_per_second: Option<NonZeroU64>,
+    copy_bytes_per_second: Option<Size>,
     /// Use at most this many threads of the process to turn log into pages (default: one per core). Those that work in
     /// the background have a lower priority than everything else.
     #[arg(long, value_name = "N")]
@@ -126,13 +131,13 @@ struct Flags {
     test_lossy_disk: bool,
     /// Test only: delay each sync of the log by this much.
     #[arg(long, value_name = "MS")]
-    test_append_delay_ms: Option<u64>,
+    test_append_delay_ms: Option<Milliseconds>,
     /// Test only: close the log's files at this size.
     #[arg(long, value_name = "BYTES")]
-    test_log_file_bytes: Option<u64>,
+    test_log_file_bytes: Option<Size>,
     /// Test only: treat the log's disk as full once it holds this many bytes.
     #[arg(long, value_name = "BYTES")]
-    test_disk_quota_bytes: Option<u64>,
+    test_disk_quota_bytes: Option<Size>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -154,13 +159,13 @@ struct ConfigFile {
     tls_cert: Option<PathBuf>,
     tls_key: Option<PathBuf>,
     token_key: Option<PathBuf>,
-    lease_ms: Option<u64>,
-    close_after_ms: Option<u64>,
-    backtrack_seconds: Option<u64>,
-    log_retention_bytes: Option<u64>,
-    kept_log: Option<u64>,
-    scrub_seconds: Option<u64>,
-    copy_bytes_per_second: Option<NonZeroU64>,
+    lease_ms: Option<Milliseconds>,
+    close_after_ms: Option<Milliseconds>,
+    backtrack_seconds: Option<Seconds>,
+    log_retention_bytes: Option<Size>,
+    kept_log: Option<Size>,
+    scrub_seconds: Option<Seconds>,
+    copy_bytes_per_second: Option<Size>,
     redo_threads: Option<NonZeroUsize>,
     #[serde(default)]
     skip_record: Vec<String>,
@@ -201,6 +206,10 @@ fn run(flags: &Flags) -> anyhow::Result<()> {
     };
     let nodes = nodes(flags, &file)?;
     let metrics = flags.metrics.as_ref().or(file.metrics.as_ref());
+    match descriptors::raise_limit() {
+        Ok(limit) => tracing::info!("the process may use {limit} file descriptors"),
+        Err(error) => tracing::warn!("could not raise the limit of file descriptors: {error}"),
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(worker_threads())
         .enable_all()
@@ -217,6 +226,7 @@ fn worker_threads() -> usize {
 async fn serve(flags: &Flags, configs: Vec<NodeConfig>, metrics: Option<&str>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::spawn(ignore_hangups(signal(SignalKind::hangup())?));
     let mut nodes = Vec::new();
     // If two of six nodes fail to start, the others still form a write quorum.
     let mut spare = configs.len() - write_quorum(configs.len());
@@ -252,10 +262,20 @@ async fn serve(flags: &Flags, configs: Vec<NodeConfig>, metrics: Option<&str>) -
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+        () = log_warnings(nodes.iter().map(Node::observed).collect()) => {}
     }
     tracing::info!("stopping");
     stop(nodes).await;
     Ok(())
+}
+
+/// By default the signal ends the process, and systemd would not restart it.
+async fn ignore_hangups(mut hangups: Signal) {
+    while hangups.recv().await.is_some() {
+        tracing::info!(
+            "ignoring SIGHUP: certificates and token keys are reloaded when they change; settings need a restart"
+        );
+    }
 }
 
 /// Starts the endpoint for Prometheus.
@@ -298,37 +318,75 @@ fn nodes(flags: &Flags, file: &ConfigFile) -> anyhow::Result<Vec<NodeConfig>> {
             node.derived.redo_threads = threads.clone();
         }
         node.derived.skipped_records.clone_from(&skipped_records);
-        if let Some(lease) = flags.lease_ms.or(file.lease_ms) {
-            node.lease = Duration::from_millis(lease);
-        }
-        if let Some(idle) = flags.close_after_ms.or(file.close_after_ms) {
-            node.close_after = Duration::from_millis(idle);
-        }
-        if let Some(seconds) = flags.backtrack_seconds.or(file.backtrack_seconds) {
-            node.backtrack = Duration::from_secs(seconds);
-        }
-        if let Some(bytes) = flags.log_retention_bytes.or(file.log_retention_bytes) {
-            node.log.retention_bytes = bytes;
-        }
-        if let Some(bytes) = flags.kept_log.or(file.kept_log) {
-            node.log.kept_bytes = bytes;
-        }
-        if let Some(seconds) = flags.scrub_seconds.or(file.scrub_seconds) {
-            node.derived.scrub_period = Duration::from_secs(seconds);
-        }
-        if let Some(rate) = flags.copy_bytes_per_second.or(file.copy_bytes_per_second) {
-            node.derived.copy_bytes_per_second = rate.get();
-        }
-        if let Some(delay) = flags.test_append_delay_ms {
-            node.log.sync_delay = Duration::from_millis(delay);
-        }
-        node.log.file_bytes = flags.test_log_file_bytes.unwrap_or(node.log.file_bytes);
+        apply_quantities(flags, file, node);
         node.lossy_disk = flags.test_lossy_disk;
-        node.disk_quota_bytes = flags
-            .test_disk_quota_bytes
-            .map(|bytes| Arc::new(AtomicU64::new(bytes)));
     }
+    check_quantities(&nodes[0])?;
     Ok(nodes)
+}
+
+fn apply_quantities(flags: &Flags, file: &ConfigFile, node: &mut NodeConfig) {
+    if let Some(Period(lease)) = flags.lease_ms.or(file.lease_ms) {
+        node.lease = lease;
+    }
+    if let Some(Period(idle)) = flags.close_after_ms.or(file.close_after_ms) {
+        node.close_after = idle;
+    }
+    if let Some(Period(window)) = flags.backtrack_seconds.or(file.backtrack_seconds) {
+        node.backtrack = window;
+    }
+    if let Some(Size(bytes)) = flags.log_retention_bytes.or(file.log_retention_bytes) {
+        node.log.retention_bytes = bytes;
+    }
+    if let Some(Size(bytes)) = flags.kept_log.or(file.kept_log) {
+        node.log.kept_bytes = bytes;
+    }
+    if let Some(Period(period)) = flags.scrub_seconds.or(file.scrub_seconds) {
+        node.derived.scrub_period = period;
+    }
+    if let Some(Size(rate)) = flags.copy_bytes_per_second.or(file.copy_bytes_per_second) {
+        node.derived.copy_bytes_per_second = rate;
+    }
+    if let Some(Period(delay)) = flags.test_append_delay_ms {
+        node.log.sync_delay = delay;
+    }
+    if let Some(Size(bytes)) = flags.test_log_file_bytes {
+        node.log.file_bytes = bytes;
+    }
+    node.disk_quota_bytes = flags
+        .test_disk_quota_bytes
+        .map(|Size(bytes)| Arc::new(AtomicU64::new(bytes)));
+}
+
+/// Warns of values that were probably meant in another unit. Zero is left out where it turns something off.
+fn check_quantities(node: &NodeConfig) -> anyhow::Result<()> {
+    if node.derived.copy_bytes_per_second == 0 {
+        bail!("invalid copy_bytes_per_second: expected more than 0");
+    }
+    for (name, bytes, absurd) in [
+        ("kept_log", node.log.kept_bytes, 0..1 << 20),
+        ("log_retention_bytes", node.log.retention_bytes, 1..1 << 16),
+        (
+            "copy_bytes_per_second",
+            node.derived.copy_bytes_per_second,
+            1..1 << 16,
+        ),
+    ] {
+        if absurd.contains(&bytes) {
+            tracing::warn!("{name} is {bytes} bytes; is a unit missing, as in \"500MB\"?");
+        }
+    }
+    for (name, duration, absurd_ms) in [
+        ("lease_ms", node.lease, 0..500),
+        ("close_after_ms", node.close_after, 0..1000),
+        ("backtrack_seconds", node.backtrack, 1..60_000),
+        ("scrub_seconds", node.derived.scrub_period, 1..600_000),
+    ] {
+        if absurd_ms.contains(&duration.as_millis()) {
+            tracing::warn!("{name} is {duration:?}; is a unit missing, as in \"30s\" or \"7d\"?");
+        }
+    }
+    Ok(())
 }
 
 fn skipped_records(flags: &Flags, file: &ConfigFile) -> anyhow::Result<BTreeSet<Lsn>> {
@@ -385,6 +443,18 @@ fn single(flags: &Flags, file: &ConfigFile) -> anyhow::Result<NodeConfig> {
 }
 
 fn read_config(path: &Path) -> anyhow::Result<ConfigFile> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-    toml::from_str(&text).with_context(|| format!("{} is not a valid configuration file", path.display()))
+    let text = input::read_text(path).with_context(|| format!("reading {}", path.display()))?;
+    parse_config(&text).with_context(|| format!("{} is not a valid configuration file", path.display()))
+}
+
+fn parse_config(text: &str) -> anyhow::Result<ConfigFile> {
+    // Serde loses the position of flattened and unknown keys, so each entry is first read alone.
+    for (key, value) in DeTable::parse(text)?.into_inner() {
+        let alone = Spanned::new(key.span(), DeTable::from_iter([(key.clone(), value)]));
+        if let Err(error) = ConfigFile::deserialize(toml::Deserializer::from(alone)) {
+            let line = text[..key.span().start].matches('\n').count() + 1;
+            bail!("line {line}, {}: {}", key.get_ref(), error.message());
+        }
+    }
+    Ok(toml::from_str(text)?)
 }

@@ -300,6 +300,7 @@ const REPLICA_GAUGES: [ReplicaFigure; 5] = [
 impl Collector for Nodes {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         encode_nodes(&mut encoder, &self.0)?;
+        super::health::encode(&mut encoder, &self.0)?;
         let listed = self.0.iter().flat_map(|node| node.segments.list());
         let readings: Vec<Reading> = listed.filter_map(read).collect();
         for (name, help, value) in GAUGES {

@@ -7,8 +7,10 @@
 mod archive;
 mod collect;
 pub mod endpoint;
+mod health;
 pub mod latency;
 
 pub use collect::ObservedNode;
 pub use endpoint::Endpoint;
+pub use health::log_warnings;
 pub use latency::Latency;

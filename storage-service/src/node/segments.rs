@@ -13,6 +13,7 @@ mod add;
 mod clone;
 mod idle;
 mod remove;
+mod rename;
 mod restore;
 mod restore_log;
 
@@ -28,7 +29,7 @@ use parking_lot::{Mutex, RwLock};
 use quorum::{Refusal, Refused, RequestContext};
 use tokio::task::spawn_blocking;
 use tonic::Status;
-use types::{SegmentId, VolumeId};
+use types::{Renaming, SegmentId, VolumeId};
 
 pub use remove::Removal;
 
@@ -80,12 +81,15 @@ pub struct ListedSegment {
     pub segment: SegmentId,
     /// `None` if the directory does not show its volume.
     pub label: Option<VolumeLabel>,
+    pub renaming: Option<Renaming>,
     pub condition: Condition,
 }
 
 struct Entry {
     segment: SegmentId,
     label: Option<VolumeLabel>,
+    /// Overrides the label's name.
+    renaming: Mutex<Option<Renaming>>,
     known_since: Instant,
     last_request: Mutex<Instant>,
     condition: Mutex<Condition>,
@@ -156,6 +160,7 @@ impl Entry {
         Arc::new(Entry {
             segment,
             label,
+            renaming: Mutex::new(rename::load(dir, segment)),
             known_since: Instant::now(),
             last_request: Mutex::new(Instant::now()),
             condition: Mutex::new(condition),
@@ -230,12 +235,7 @@ impl Segments {
 
     /// Lists all segments. This neither opens them nor counts as a request for them.
     pub fn list(&self) -> Vec<ListedSegment> {
-        let listed = |entry: Arc<Entry>| ListedSegment {
-            segment: entry.segment,
-            label: entry.label.clone(),
-            condition: entry.condition(),
-        };
-        self.entries().into_iter().map(listed).collect()
+        self.entries().iter().map(|entry| entry.listed()).collect()
     }
 
     /// Returns the segment that a request names, and opens it if it is closed.
@@ -326,8 +326,9 @@ impl Segments {
             Condition::TooNew { why } => return Err(self.cannot_open(segment, &OpenError::TooNew(why))),
             Condition::Closed(_) => None,
         };
+        let _reservation = self.check_descriptors()?;
         let (this, unused_for) = (Arc::clone(&self), entry.last_request.lock().elapsed());
-        let name = entry.label.as_ref().and_then(|label| label.name.clone());
+        let name = entry.listed().label.and_then(|label| label.name);
         let opened = spawn_blocking(move || {
             this.dir.inspect(segment)?;
             OpenSegment::open(

@@ -1,7 +1,9 @@
-//! `Admin`: creates and removes segments, and imports a volume's base.
+//! `Admin`: creates, renames and removes segments, imports a volume's base, and reports the node's health.
 
 use std::sync::Arc;
+use std::time::Instant;
 
+use parking_lot::Mutex;
 use proto::convert::{WireError, uuid_from_wire, uuid_to_wire};
 use proto::v1;
 use proto::v1::admin_server::Admin;
@@ -12,6 +14,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use types::{Base, ClusterFacts, ContentItem, SegmentId, VolumeId, VolumeName};
 
+use super::health::node_health;
+use super::name_locks::NameLocks;
 use super::segment::blocking;
 use crate::access::{Grant, Right};
 use crate::derived::Derived;
@@ -20,6 +24,7 @@ use crate::node::{ListedSegment, NoAnswer, OpenSegment, Removal, Segments, Volum
 /// The `Admin` gRPC service.
 pub struct AdminService {
     segments: Arc<Segments>,
+    name_locks: Mutex<NameLocks>,
 }
 
 /// The header in an import's first message.
@@ -46,7 +51,10 @@ impl TryFrom<v1::import_chunk::Header> for Header {
 
 impl AdminService {
     pub fn new(segments: Arc<Segments>) -> AdminService {
-        AdminService { segments }
+        AdminService {
+            segments,
+            name_locks: Mutex::default(),
+        }
     }
 
     async fn import(&self, grant: &Grant, mut chunks: Streaming<v1::ImportChunk>) -> Result<Base, NoAnswer> {
@@ -241,6 +249,46 @@ impl Admin for AdminService {
         let segments = Arc::clone(&self.segments);
         let set = spawn_blocking(move || segments.set_draining(request.into_inner().is_draining)).await;
         reply(set.unwrap_or_else(|panic| Err(panic.into())))
+    }
+
+    async fn get_health(
+        &self,
+        request: Request<v1::HealthRequest>,
+    ) -> Result<Response<v1::HealthReply>, Status> {
+        let (segments, grant) = (Arc::clone(&self.segments), Grant::of(&request)?);
+        let health = spawn_blocking(move || node_health(&segments, &grant)).await;
+        health
+            .map(Response::new)
+            .map_err(|panic| Status::internal(panic.to_string()))
+    }
+
+    /// Any valid token permits this, because the volume that is to get the name may have none yet.
+    async fn lock_name(
+        &self,
+        request: Request<v1::LockNameRequest>,
+    ) -> Result<Response<v1::LockNameReply>, Status> {
+        Grant::of(&request)?;
+        let request = request.into_inner();
+        let name = VolumeName::try_from(request.name).map_err(WireError::from)?;
+        let holder = uuid_from_wire(&request.holder, "the holder")?;
+        let is_granted = self
+            .name_locks
+            .lock()
+            .update(name, holder, request.is_release, Instant::now());
+        Ok(Response::new(v1::LockNameReply { is_granted }))
+    }
+
+    async fn rename_volume(
+        &self,
+        request: Request<v1::RenameVolumeRequest>,
+    ) -> Result<Response<v1::AdminReply>, Status> {
+        let grant = Grant::of(&request)?;
+        let request = request.into_inner();
+        let volume = VolumeId(uuid_from_wire(&request.volume, "the volume")?);
+        let segment = SegmentId(uuid_from_wire(&request.segment, "the segment")?);
+        let renaming = request.renaming.ok_or(WireError::Missing("the renaming"))?;
+        grant.may(Right::Write, volume)?;
+        reply(self.segments.rename(volume, segment, renaming.try_into()?).await)
     }
 
     async fn import_base(

@@ -1,5 +1,6 @@
 //! The answer to `Status`. These functions block.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -22,6 +23,10 @@ pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>)
         is_wanted && grant.could_read(listed.volume())
     });
     let config = segments.config();
+    let assigned = shown
+        .iter()
+        .chain(&others)
+        .filter(|listed| !listed.condition.is_unassigned());
     v1::StatusReply {
         node: config.name.0.clone(),
         az: config.az.0.clone(),
@@ -33,6 +38,7 @@ pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>)
             .iter()
             .filter_map(|listed| segment_status(config, listed))
             .collect(),
+        volume_count: Some(BTreeSet::from_iter(assigned.filter_map(ListedSegment::volume)).len() as u64),
         has_other_volumes: others.iter().any(|listed| !listed.condition.is_unassigned()),
     }
 }
@@ -64,6 +70,7 @@ fn segment_status(config: &NodeConfig, listed: &ListedSegment) -> Option<v1::Seg
             .map(|volume| uuid_to_wire(volume.0))
             .unwrap_or_default(),
         volume_name: name.map(ToString::to_string),
+        renaming: listed.renaming.clone().map(Into::into),
         ..status
     })
 }

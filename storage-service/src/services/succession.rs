@@ -59,6 +59,7 @@ impl Succession for SuccessionService {
             false => Right::Write,
         };
         grant.may(needed, context.volume)?;
+        grant.note_server(context.volume, &announcement.report);
         let may_write = grant.could_write(context.volume);
         self.reply(&context, |segment| {
             segment.announce(&context, announcement, may_write)

@@ -9,10 +9,13 @@ use std::time::Duration;
 use quorum::Refusal;
 use quorum::segment::{CreateRequest, SegmentMeta};
 use tokio::task::spawn_blocking;
+use tonic::Status;
 use types::{SegmentId, VolumeId};
 
 use super::{Condition, Entry, ListedSegment, Segments};
 use crate::derived::remove_directory;
+use crate::descriptors::Reservation;
+use crate::disk::Room;
 use crate::node::archiver::DRILL_FILE;
 use crate::node::{NoAnswer, VolumeLabel};
 use crate::segment::Segment;
@@ -88,6 +91,7 @@ impl Segments {
         if self.is_draining() {
             return Err(self.refuse(Refusal::NoSpace, "is draining and takes no new segments"));
         }
+        self.check_descriptors()?;
         // A copy of pages leaves the last tenth of the disk to the logs.
         let total = self.dir.room().map_or(0, |room| room.total_bytes);
         let reserve = if needed_bytes > 0 { total / 10 } else { 0 };
@@ -107,6 +111,19 @@ impl Segments {
         Ok(())
     }
 
+    /// Checks that the process can afford another open segment. The error is not a refusal, because a writer replaces a member
+    /// that refuses within seconds.
+    pub(super) fn check_descriptors(&self) -> Result<Reservation, NoAnswer> {
+        Reservation::take().map_err(|shortage| {
+            Status::resource_exhausted(format!("node {} {shortage}", self.config.name)).into()
+        })
+    }
+
+    /// Returns the size of the node's disk and its free space, if they are known.
+    pub fn disk_space(&self) -> Option<Room> {
+        self.dir.room()
+    }
+
     /// Adds a closed segment under a new UUID. `fill` gets an empty directory under a temporary name, and must sync what it
     /// puts there. Blocks.
     ///
@@ -118,6 +135,7 @@ impl Segments {
         fill: impl FnOnce(&Path, SegmentId) -> io::Result<()>,
     ) -> Result<SegmentId, NoAnswer> {
         self.check_running()?;
+        self.check_descriptors()?;
         let segment = SegmentId::random();
         let temporary = self.dir.temporary(segment);
         let create = || {
