@@ -176,11 +176,9 @@ fn neither_sees_the_others_later_writes() {
     execute(&original, "CREATE TABLE t TABLESPACE far AS SELECT 1 a");
     let first = clone(&cluster, "--name first");
     execute(&original, "INSERT INTO t VALUES (2)");
-    assert!(
-        quorumctl(&cluster, "volume list")
-            .expect("list")
-            .contains(&first.volume)
-    );
+    wait_for("the clone is listed", PATIENCE, || {
+        quorumctl(&cluster, "volume list").is_ok_and(|list| list.contains(&first.volume))
+    });
 
     // Readers need no writer to come first.
     let identifier = first.system_identifier.to_string();
@@ -381,7 +379,10 @@ fn a_clone_needs_four_nodes_and_its_own_token_and_leaves_nothing_otherwise() {
     let pki = cluster.layout.pki().display().to_string();
     quorumctl(
         &cluster,
-        &format!("pki token --dir {pki} --name reader --role reader"),
+        &format!(
+            "--volume {} pki token --dir {pki} --name reader --role reader",
+            uuid::Uuid::new_v4()
+        ),
     )
     .expect("quorumctl pki token");
     assert_refused(

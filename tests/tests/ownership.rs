@@ -308,7 +308,7 @@ fn two_volumes_share_the_nodes_and_one_is_deleted() {
     refused(&cluster, "--volume shop volume delete --yes", "az3-2 (");
     cluster.start_node_with(5, &vec!["--lease-ms=1500".to_owned()]);
     wait_for("the node answers", Duration::from_secs(60), || {
-        quorumctl(&cluster, "volume list").is_ok()
+        quorumctl(&cluster, &format!("--volume {first_volume} volume list")).is_ok()
     });
     quorumctl(&cluster, "--volume shop volume delete --yes").expect("the last segment is deleted");
     assert!(cluster.nodes.iter().all(|node| node.segment_dirs().len() == 1));

@@ -94,7 +94,8 @@ fn value(server: &Server, query: &str) -> String {
 }
 
 fn volumes(cluster: &Cluster) -> Vec<Value> {
-    serde_json::from_str(&capture(cluster.quorumctl().args(["--json", "volume", "list"])).unwrap()).unwrap()
+    let listed = cluster.quorumctl().args(["--json", "volume", "list"]).output();
+    serde_json::from_slice(&listed.unwrap().stdout).unwrap()
 }
 
 #[track_caller]

@@ -1,4 +1,4 @@
-//! Requests that create and remove the segments of one node.
+//! Requests that manage one node and its segments.
 
 use std::time::Duration;
 
@@ -6,11 +6,13 @@ use proto::convert::{uuid_from_wire, uuid_to_wire};
 use proto::v1;
 use quorum::RequestContext;
 use quorum::segment::CreateRequest;
-use types::{SegmentId, VolumeId, VolumeName};
+use tonic::{Code, Response, Status};
+use types::{Renaming, SegmentId, VolumeId, VolumeName};
+use uuid::Uuid;
 
 use crate::channel::NodeClient;
 use crate::error::within;
-use crate::{CallError, ConfigError, Timeouts, Transport};
+use crate::{CallError, ConfigError, NodeHealth, Timeouts, Transport};
 
 /// A connection to a node's `Admin` service.
 #[derive(Clone, Debug)]
@@ -119,6 +121,65 @@ impl NodeAdmin {
                 .await?
                 .refused,
         )
+    }
+
+    /// Returns the node's release, resources and credentials, or `None` for a node of 0.1.0.
+    ///
+    /// # Errors
+    /// The call fails.
+    pub async fn health(&self) -> Result<Option<NodeHealth>, CallError> {
+        let reply = self
+            .if_implemented(self.node.admin().get_health(v1::HealthRequest {}))
+            .await?;
+        Ok(reply.map(NodeHealth::try_from).transpose()?)
+    }
+
+    /// Returns false if another client has the lock, and `None` if the node does not take part.
+    pub(crate) async fn lock_name(&self, name: &VolumeName, holder: Uuid, is_release: bool) -> Option<bool> {
+        let request = v1::LockNameRequest {
+            name: name.to_string(),
+            holder: uuid_to_wire(holder),
+            is_release,
+        };
+        let reply = self.if_implemented(self.node.admin().lock_name(request)).await;
+        Some(reply.ok()??.is_granted)
+    }
+
+    pub(crate) async fn rename(
+        &self,
+        volume: VolumeId,
+        segment: SegmentId,
+        renaming: &Renaming,
+    ) -> Result<(), CallError> {
+        let request = v1::RenameVolumeRequest {
+            volume: uuid_to_wire(volume.0),
+            segment: uuid_to_wire(segment.0),
+            renaming: Some(renaming.clone().into()),
+        };
+        match self
+            .if_implemented(self.node.admin().rename_volume(request))
+            .await?
+        {
+            Some(reply) => accepted(reply.refused),
+            None => Err(CallError::Incompatible(
+                "renaming needs a newer quorumd".to_owned(),
+            )),
+        }
+    }
+
+    /// Makes a call that older nodes lack.
+    async fn if_implemented<T>(
+        &self,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<Option<T>, CallError> {
+        self.node.resolve().await?;
+        let call = async {
+            match call.await {
+                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
+                reply => Ok(reply?.map(Some)),
+            }
+        };
+        within(self.patience(), call).await
     }
 
     async fn delete(

@@ -3,6 +3,8 @@
 //! * [`probe`]: queries the status of each address
 //! * [`create_volume`], [`import_base`]: create a volume and its first content
 //! * [`VolumeList`], [`locate_volume`], [`delete_volume`]: list volumes, find the members of one, delete one
+//! * [`Copies`], [`NodeHealth`]: the copies that a volume lacks, and the resources and credentials of a node
+//! * [`rename_volume`], [`with_name_lock`]: change a name, and keep other clients from taking it
 //! * [`clone_volume`]: creates a volume that shares the files of another one
 //! * [`Restore`], [`ArchiveWatch`]: create a volume from an archive, and follow the state of an archive
 //! * [`NodeAdmin`]: creates and removes single segments
@@ -24,18 +26,22 @@ mod archive_watch;
 mod channel;
 mod clone;
 mod config;
+mod copies;
 mod create;
 mod delete;
 mod error;
 mod heal;
+mod health;
 mod import;
 mod import_pace;
 mod join;
 mod keep_readable;
 mod locate;
+mod name_lock;
 mod observe;
 mod pages;
 mod probe;
+mod rename;
 mod restore;
 mod slots;
 mod state;
@@ -52,20 +58,25 @@ pub use appender::{
 pub use archive_watch::ArchiveWatch;
 pub use clone::{CloneError, Cloned, NewClone, clone_volume, new_system_identifier};
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
+pub use copies::{Copies, is_complete_copy};
 pub use create::{CreateError, choose_nodes, create_drill_volume, create_volume};
 pub use delete::{DeleteError, Deleted, delete_volume, running_writer};
 pub use error::CallError;
 pub use heal::{
     CopyProgress, Healer, HealingEvent, HealingProgress, Maintenance, candidates, order_replacement,
+    rank_nodes,
 };
+pub use health::{NodeHealth, ServerCredentials};
 pub use import::{ImportError, Imported, Source, import_base};
 pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
+pub use name_lock::{NameLockError, with_name_lock};
 pub use observe::{HeldReadPoint, ObserveError, observe_volume};
 pub use pages::{PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, UnchangedRequest};
 pub use probe::{NodeReport, probe};
 pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::{Attachment, Fenced};
+pub use rename::{RenameError, Renamed, current_name, last_renaming, rename_volume};
 pub use restore::{Restore, RestoreError};
 pub use slots::{DurableSlots, SlotsError, update_slots};
 pub use state::{

@@ -15,7 +15,7 @@ use types::{Membership, SegmentId, SegmentMember, VolumeId, VolumeName};
 use crate::channel::NodeClient;
 use crate::create::MEMBERS;
 use crate::probe::{GRACE, WaitFor, probe_nodes, status};
-use crate::{CallError, ClientConfig, ConfigError, NodeReport, SegmentStatus, VolumeList};
+use crate::{CallError, ClientConfig, ConfigError, NodeReport, SegmentStatus, VolumeList, current_name};
 
 /// How many addresses to query besides the configured ones.
 const MAX_FOLLOWED: usize = 256;
@@ -65,7 +65,7 @@ impl LocatedVolume {
     }
 
     pub fn name(&self) -> Option<&VolumeName> {
-        self.segments().find_map(|status| status.volume_name.as_ref())
+        current_name(self.segments())
     }
 
     /// Returns the node at which a member has answered, or else the one at its address.
@@ -101,7 +101,7 @@ impl LocatedVolume {
         self.reports.iter().map(describe).collect()
     }
 
-    fn segments(&self) -> impl Iterator<Item = &SegmentStatus> {
+    pub(crate) fn segments(&self) -> impl Iterator<Item = &SegmentStatus> {
         self.reports.iter().flat_map(NodeReport::segments)
     }
 }

@@ -6,8 +6,8 @@ use proto::convert::{history_from_wire, optional_epoch, uuid_from_wire};
 use proto::{WireError, v1};
 use quorum::segment::{ANY_CLUSTER, Holder, SegmentState};
 use types::{
-    ArchiveReport, AzName, Base, ClusterFacts, Epoch, History, Lsn, Membership, NodeName, Owner, SegmentId,
-    VolumeId, VolumeName,
+    ArchiveReport, AzName, Base, ClusterFacts, Epoch, History, Lsn, Membership, NodeName, Owner, Renaming,
+    SegmentId, VolumeId, VolumeName,
 };
 
 /// A node's answer to Status.
@@ -22,6 +22,8 @@ pub struct NodeStatus {
     pub segments: Vec<SegmentStatus>,
     /// Whether the node keeps volumes that `segments` leaves out.
     pub has_other_volumes: bool,
+    /// The number of all its volumes. `None` for a node of 0.1.0.
+    pub volume_count: Option<u64>,
 }
 
 impl NodeStatus {
@@ -38,7 +40,9 @@ pub struct SegmentStatus {
     pub segment: SegmentId,
     /// `None` if the directory is too damaged to show it.
     pub volume: Option<VolumeId>,
+    /// It may be outdated: see [`crate::current_name`].
     pub volume_name: Option<VolumeName>,
+    pub renaming: Option<Renaming>,
     /// `None` as long as any cluster may be imported.
     pub system_identifier: Option<u64>,
     /// A closed segment reports only its metadata and its sizes. Asking for its volume opens it.
@@ -117,6 +121,7 @@ impl TryFrom<v1::StatusReply> for NodeStatus {
             is_draining: wire.is_draining,
             segments: segments.collect::<Result<_, _>>()?,
             has_other_volumes: wire.has_other_volumes,
+            volume_count: wire.volume_count,
         })
     }
 }
@@ -129,6 +134,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             state: state(&wire)?,
             volume_name: wire.volume_name.map(VolumeName::try_from).transpose()?,
             system_identifier: Some(wire.system_identifier).filter(|cluster| *cluster != ANY_CLUSTER),
+            renaming: wire.renaming.map(Renaming::try_from).transpose()?,
             is_closed: wire.is_closed,
             is_left_behind: wire.is_left_behind,
             warnings: wire.warnings.clone(),

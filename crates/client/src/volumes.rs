@@ -7,7 +7,7 @@ use quorum::segment::SegmentState;
 use types::{VolumeId, VolumeName};
 
 use crate::probe::{WaitFor, probe_addresses};
-use crate::{ClientConfig, ConfigError, NodeReport};
+use crate::{ClientConfig, ConfigError, NodeReport, SegmentStatus, current_name};
 
 /// How many volumes to name in a message.
 const MAX_NAMED: usize = 10;
@@ -38,24 +38,18 @@ impl VolumeList {
 
     /// Collects the volumes of these reports. Segments without a membership do not make a volume.
     pub fn of(reports: &[NodeReport]) -> VolumeList {
-        let mut volumes = BTreeMap::new();
-        for status in reports.iter().flat_map(NodeReport::segments) {
-            let Some(volume) = status.volume.filter(|_| status.state != SegmentState::Unassigned) else {
-                continue;
-            };
-            let listed = volumes.entry(volume).or_insert(ListedVolume {
+        let listed = by_volume(reports)
+            .into_iter()
+            .map(|(volume, segments)| ListedVolume {
                 volume,
-                name: None,
-                system_identifier: None,
+                name: current_name(segments.iter().copied()).cloned(),
+                system_identifier: segments.iter().find_map(|status| status.system_identifier),
             });
-            listed.name = listed.name.take().or_else(|| status.volume_name.clone());
-            listed.system_identifier = listed.system_identifier.or(status.system_identifier);
-        }
-        VolumeList(volumes.into_values().collect())
+        VolumeList(listed.collect())
     }
 
-    /// Returns the volumes with this name. Names are unique unless two clients chose one at the same time, or could not see
-    /// each other's volumes.
+    /// Returns the volumes with this name. Names are unique unless two clients could not see each other's volumes, or did not use
+    /// [`crate::with_name_lock`].
     #[must_use]
     pub fn named(&self, name: &VolumeName) -> VolumeList {
         VolumeList(
@@ -78,6 +72,17 @@ impl VolumeList {
             _ => None,
         }
     }
+}
+
+/// Groups the segments, apart from those that are still unassigned.
+pub(crate) fn by_volume(reports: &[NodeReport]) -> BTreeMap<VolumeId, Vec<&SegmentStatus>> {
+    let mut volumes = BTreeMap::<_, Vec<_>>::new();
+    for status in reports.iter().flat_map(NodeReport::segments) {
+        if let Some(volume) = status.volume.filter(|_| status.state != SegmentState::Unassigned) {
+            volumes.entry(volume).or_default().push(status);
+        }
+    }
+    volumes
 }
 
 impl fmt::Display for ListedVolume {

@@ -20,7 +20,7 @@ use crate::output::print_text;
     after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101,10.0.1.1:7101,10.0.1.2:7101,10.0.2.1:7101,10.0.2.2:7101 volume show"
 )]
 struct Cli {
-    /// Addresses of the storage nodes, separated by commas
+    /// Addresses of the storage nodes, separated by commas, blanks or line breaks
     #[arg(long, env = "PG_QUORUM_NODES", global = true, value_name = "HOST:PORT,…")]
     nodes: Option<String>,
     /// The volume to use, if the nodes keep several
@@ -49,7 +49,7 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// List, create, show, export and delete volumes
+    /// List, create, show, rename, export and delete volumes
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
     /// Show, verify and try out the archive of a volume
@@ -130,7 +130,12 @@ fn run(cli: &Cli) -> Result<bool> {
             // An archived volume may no longer be on any node.
             let found = match cli.command.source().filter(|source| source.is_named()) {
                 Some(source) => source.resolve_volume(volume).await,
-                None => context.resolve_volume(volume).await,
+                None => match &cli.command {
+                    Command::Volume(volume::VolumeCommand::Rename(rename)) => {
+                        rename.resolve_volume(&context, volume).await
+                    }
+                    _ => context.resolve_volume(volume).await,
+                },
             };
             context.volume = Some(found.context("--volume")?);
         }

@@ -6,9 +6,10 @@ use anyhow::{Context, Result, bail};
 use client::{ClientConfig, VolumeList, probe};
 use tls::{Tls, TlsFiles};
 use token::TokenFile;
-use types::VolumeId;
+use types::{VolumeId, VolumeName};
 
 use crate::known_nodes::KnownNodes;
+use crate::output::warn_of_expiries;
 use crate::volume_tokens;
 
 /// The options that all commands share.
@@ -104,6 +105,21 @@ impl Invocation<'_> {
         Ok(volumes)
     }
 
+    /// Checks that no volume of the user's tokens has this name, apart from `own`.
+    pub async fn check_name_is_free(&self, name: &VolumeName, own: Option<VolumeId>) -> Result<()> {
+        // With --volume, a further token would take the place of the user's own.
+        let all = Invocation {
+            volume: None,
+            ..self.clone()
+        }
+        .volumes()
+        .await?;
+        match all.named(name).0.iter().find(|other| Some(other.volume) != own) {
+            Some(other) => bail!("volume {other} already exists"),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the configuration with each of the user's tokens for further volumes.
     pub fn further_configs(&self) -> Result<Vec<ClientConfig>> {
         let config = self.config()?;
@@ -125,6 +141,7 @@ impl Invocation<'_> {
         config.volume = self.volume;
         config.transport.token = self.token(&config.nodes)?.map(TokenFile::new);
         config.transport.tls = self.tls_files(&config.nodes)?.map(Tls::load).transpose()?;
+        warn_of_expiries(config.transport.expiries());
         Ok(config)
     }
 }

@@ -11,7 +11,7 @@ use super::listing::Listing;
 const NOT_RUN: [&str; 3] = ["completions", "wal fetch", "volume upgrade"];
 
 /// Commands and their arguments, for a volume that is archived and has a replica. Paths are in the cluster's directory.
-const RUNS: [(&str, &str); 24] = [
+const RUNS: [(&str, &str); 25] = [
     ("pki init", "--dir pki"),
     ("pki node", "--dir pki --host 127.0.0.1"),
     ("pki compute", "--dir pki"),
@@ -34,6 +34,7 @@ const RUNS: [(&str, &str); 24] = [
     ("node drain", "az3-2 --undo"),
     ("volume restore", "--volume VOLUME --name restored"),
     ("volume clone", "--volume VOLUME --name cloned"),
+    ("volume rename", "--volume cloned renamed"),
     ("volume create", "--name empty"),
     ("volume delete", "--volume empty --yes"),
     (

@@ -108,7 +108,8 @@ fn restart_nodes(bench: &Bench<'_>, rig: &mut Rig, close_after: Duration) -> Res
 }
 
 fn open_segments(bench: &Bench<'_>, rig: &Rig) -> Result<usize> {
-    let rows: Vec<Value> = serde_json::from_str(&capture(quorumctl(bench, rig).args(["node", "status"]))?)?;
+    let status = quorumctl(bench, rig).args(["node", "status"]).output()?;
+    let rows: Vec<Value> = serde_json::from_slice(&status.stdout)?;
     Ok(rows.iter().filter(|row| row["is_closed"] != true).count())
 }
 

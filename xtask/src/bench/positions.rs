@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use deployment::{Certificates, NodeProcess, Server, capture};
+use deployment::{Certificates, NodeProcess, Server};
 use serde::Deserialize;
 
 use super::psql::number;
@@ -59,5 +59,6 @@ fn positions(rig: &Rig) -> Result<Vec<Positions>> {
         command.args(Certificates::make(&rig.layout.pki(), binaries, account)?.tool_flags());
     }
     command.args(["--json", "--nodes", &nodes.join(","), "node", "status"]);
-    Ok(serde_json::from_str(&capture(&mut command)?)?)
+    // The exit status is 1 while a member copies its pages.
+    Ok(serde_json::from_slice(&command.output()?.stdout)?)
 }

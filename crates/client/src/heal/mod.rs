@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use types::SegmentId;
 
 pub use self::maintenance::{Maintenance, order_replacement};
-pub use self::nodes::candidates;
+pub use self::nodes::{candidates, rank_nodes};
 use self::task::Task;
 use crate::{Appender, Attachment};
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorum::segment::{CreateRequest, SegmentState};
-use quorum::writer::heal::{Candidate, Condition, MemberView, VolumeView};
+use quorum::writer::heal::{Candidate, Cause, Condition, MemberView, VolumeView, rank_candidates};
 use types::{Membership, NodeName, SegmentId, SegmentMember, Way};
 
 use super::CopyProgress;
 use crate::appender::Shared;
 use crate::channel::NodeClient;
 use crate::probe::{WaitFor, probe_nodes, status};
-use crate::{CallError, NodeAdmin, NodeReport, NodeStatus};
+use crate::{CallError, NodeAdmin, NodeReport, NodeStatus, current_name, last_renaming};
 
 /// How long to wait for the status of a member whose stream has just answered.
 const STATUS_PATIENCE: Duration = Duration::from_secs(2);
@@ -36,6 +36,33 @@ pub fn candidates(reports: &[NodeReport]) -> Vec<Candidate> {
         })
     };
     reports.iter().filter_map(candidate).collect()
+}
+
+/// Returns the nodes that may take the place of `old`, the best one first.
+///
+/// A node with the name of an unavailable member is a new machine if it answers at another address and lacks the segment. It is
+/// preferred, as the old machine would be with a new disk.
+pub fn rank_nodes(
+    old: &SegmentMember,
+    mut cause: &Cause,
+    members: &[SegmentMember],
+    reports: &[NodeReport],
+) -> Vec<Candidate> {
+    let mut candidates = candidates(reports);
+    if *cause == Cause::Unavailable {
+        let is_old_machine = |address: &str| {
+            address == old.address
+                || reports
+                    .iter()
+                    .any(|report| report.address == address && report.segment(old.segment).is_some())
+        };
+        candidates.retain(|candidate| candidate.node != old.node || !is_old_machine(&candidate.address));
+        cause = &Cause::Gone;
+    }
+    rank_candidates(old, cause, members, &candidates)
+        .into_iter()
+        .cloned()
+        .collect()
 }
 
 impl Nodes {
@@ -137,7 +164,7 @@ impl Nodes {
     ) -> Result<SegmentMember, CallError> {
         let attachment = self.shared.attachment();
         let peers = || reports.iter().flat_map(NodeReport::segments);
-        let name = peers().find_map(|peer| peer.volume_name.as_ref());
+        let name = current_name(peers());
         let bytes = peers()
             .map(|peer| peer.counters.page_store_bytes)
             .max()
@@ -161,11 +188,13 @@ impl Nodes {
     }
 
     /// Retires the volume's segments that are not members, and returns their nodes. A segment that a later holder has made
-    /// refuses.
+    /// refuses. The members get the volume's last renaming first, so that it does not leave with the others.
     pub async fn retire_others(&mut self) -> Vec<NodeName> {
         let attachment = self.shared.attachment();
         let mut retired = Vec::new();
-        for report in self.survey(self.former.clone()).await {
+        let reports = self.survey(self.former.clone()).await;
+        self.spread_name(&reports).await;
+        for report in reports {
             let mut is_done = report.outcome.is_ok();
             for status in report.segments() {
                 // Without a membership, it may be a later holder's. Its node removes it if it does not get one.
@@ -190,6 +219,25 @@ impl Nodes {
             }
         }
         retired
+    }
+
+    async fn spread_name(&self, reports: &[NodeReport]) {
+        let Some(last) = last_renaming(reports.iter().flat_map(NodeReport::segments)) else {
+            return;
+        };
+        let volume = self.shared.attachment().volume;
+        for report in reports {
+            for status in report.segments() {
+                if status.renaming.as_ref() != Some(last) {
+                    // The next round tries again.
+                    drop(
+                        self.admin(&report.address)
+                            .rename(volume, status.segment, last)
+                            .await,
+                    );
+                }
+            }
+        }
     }
 
     fn admin(&self, address: &str) -> NodeAdmin {

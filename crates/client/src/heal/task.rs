@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorum::Monotonic;
-use quorum::writer::heal::{Cause, Condition, Decision, Planner, Waiting, joint_membership, rank_candidates};
+use quorum::writer::heal::{Cause, Condition, Decision, Planner, Waiting, joint_membership};
 use tokio::sync::{mpsc, watch};
 use types::{Membership, NodeName, SegmentId, SegmentMember, Way};
 
-use super::nodes::{Nodes, candidates};
+use super::nodes::{Nodes, rank_nodes};
 use super::{CopyProgress, HealingEvent, HealingProgress};
 use crate::appender::Shared;
 use crate::slots::spread_slots;
@@ -188,8 +188,7 @@ impl Task {
         members: &[SegmentMember],
         reports: &[NodeReport],
     ) -> Result<SegmentMember, String> {
-        let candidates = candidates(reports);
-        let mut ranked = rank_candidates(old, cause, members, &candidates);
+        let mut ranked = rank_nodes(old, cause, members, reports);
         if ranked.is_empty() {
             return Err(cause.lack_of_node(old));
         }
@@ -207,7 +206,7 @@ impl Task {
                 ));
                 continue;
             }
-            match self.nodes.new_member(candidate, reports).await {
+            match self.nodes.new_member(&candidate, reports).await {
                 Ok(member) => return Ok(member),
                 Err(error) => problems.push(format!("{} {error}", candidate.node)),
             }

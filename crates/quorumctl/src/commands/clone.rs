@@ -18,7 +18,7 @@ use crate::volume_tokens;
 pub struct CloneFlags {
     /// A name for the clone, which --volume accepts in place of the UUID
     #[arg(long)]
-    name: Option<VolumeName>,
+    pub name: Option<VolumeName>,
     /// Leave out the WAL records that end after this position, such as 0/16B3748 [default: the end of the volume]
     #[arg(long, value_name = "LSN")]
     until: Option<Lsn>,
@@ -30,10 +30,8 @@ pub struct CloneFlags {
 
 pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool> {
     let config = invocation.config()?;
-    if let Some(name) = &flags.name
-        && let Some(other) = invocation.volumes().await?.named(name).0.pop()
-    {
-        bail!("volume {other} already exists");
+    if let Some(name) = &flags.name {
+        invocation.check_name_is_free(name, None).await?;
     }
     let token = clone_token(&config, flags).await?;
     let new = NewClone {

@@ -1,18 +1,19 @@
 //! `quorumctl heal`: heals volumes that have no server.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use client::{ClientConfig, HealingEvent, Maintenance, NodeReport, SegmentStatus, probe};
+use client::{ClientConfig, Copies, HealingEvent, Maintenance, NodeReport, SegmentStatus, is_complete_copy};
+use input::Seconds;
 use quorum::segment::SegmentState;
 use serde::Serialize;
 use types::{Membership, SegmentId, VolumeId};
 
 use crate::invocation::Invocation;
-use crate::output::{bytes, print_json, print_text, table};
+use crate::output::{bytes, print_json, print_text, report_problems, table};
+use crate::survey::{Survey, View, memberships, missing_copies};
 
 /// How often to check the progress.
 pub(super) const POLL: Duration = Duration::from_millis(300);
@@ -24,12 +25,12 @@ const LAST_WAIT: Duration = Duration::from_secs(5);
 const STALL: Duration = Duration::from_mins(10);
 
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  quorumctl heal --replace-after 60\n\n\
-                        Spare nodes must be in --nodes. The exit status is 1 if a volume could not be healed.")]
+#[command(after_help = "Example:\n  quorumctl heal --replace-after 1min\n\n\
+                        Spare nodes must be in --nodes. The exit status is 1 if a volume still lacks copies, or was skipped.")]
 pub struct HealCommand {
     /// Wait this long for a node that is silent or takes no writes before replacing its segments
-    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
-    replace_after: u64,
+    #[arg(long, default_value = "10min", value_name = "SECONDS")]
+    replace_after: Seconds,
 }
 
 /// The result for one volume.
@@ -92,42 +93,43 @@ impl Progress {
 }
 
 pub async fn run(invocation: &Invocation<'_>, command: &HealCommand) -> Result<bool> {
-    let replace_after = Duration::from_secs(command.replace_after);
+    let replace_after = command.replace_after.0;
+    if replace_after > Duration::from_hours(12) {
+        eprintln!(
+            "quorumctl: warning: --replace-after is {} hours; a bare number counts seconds",
+            replace_after.as_secs() / 3600
+        );
+    }
     let began = Instant::now();
     let mut outcomes: Vec<Outcome> = Vec::new();
     let mut has_waited = false;
     loop {
-        let mut open = find_volumes(invocation).await?;
+        let survey = Survey::query(invocation).await?;
+        let mut open = find_volumes(&survey)?;
         open.retain(|volume, _| outcomes.iter().all(|outcome| outcome.volume != *volume));
         let mut is_waiting = false;
-        for (
-            volume,
-            FoundVolume {
-                config,
-                membership,
-                reports,
-            },
-        ) in open
-        {
-            let is_waited_for = has_unavailable_member(&membership, &reports);
-            if is_waited_for && began.elapsed() < replace_after {
-                is_waiting = true;
-                continue;
-            }
-            let result = if is_healthy(&membership, &reports) {
-                Ok("healthy".to_owned())
-            } else {
-                heal(&config, replace_after.max(LAST_WAIT), is_waited_for).await
+        for (volume, found) in open {
+            let result = match found.changeable() {
+                _ if found.is_healthy() => Ok("healthy".to_owned()),
+                Err(error) => Err(error.context(found.copies.to_string())),
+                Ok(membership) => {
+                    let is_waited_for = has_unavailable_member(membership, found.reports);
+                    if is_waited_for && began.elapsed() < replace_after {
+                        is_waiting = true;
+                        continue;
+                    }
+                    heal(&found.config, replace_after.max(LAST_WAIT), is_waited_for).await
+                }
             };
             outcomes.push(Outcome::of(volume, result));
         }
         if !is_waiting {
-            return Outcome::print(invocation, &outcomes);
+            return Ok(Outcome::print(invocation, &outcomes)? & report_problems(&survey.skipped(None)));
         }
         if !std::mem::replace(&mut has_waited, true) {
             eprintln!(
                 "waiting up to {} s for unavailable nodes (--replace-after)",
-                command.replace_after
+                replace_after.as_secs()
             );
         }
         tokio::time::sleep(SILENCE_POLL).await;
@@ -137,7 +139,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &HealCommand) -> Result<b
 /// Heals one volume. With `has_waited`, members that are unavailable from the beginning get only a short wait.
 async fn heal(config: &ClientConfig, replace_after: Duration, has_waited: bool) -> Result<String> {
     let Some(mut maintenance) = Maintenance::begin(config, Some(LAST_WAIT)).await? else {
-        return Ok("left to its server".to_owned());
+        return leave_to(config, "its server").await;
     };
     let mut progress = Progress::new();
     let began = Instant::now();
@@ -154,7 +156,18 @@ async fn heal(config: &ClientConfig, replace_after: Duration, has_waited: bool) 
         let copied = state.copies.values().map(|copy| copy.copied_bytes).sum();
         progress.show(format!("{}; {} copied", state.activity, bytes(copied)))?;
     }
-    Ok("left to a server that has started".to_owned())
+    leave_to(config, "a server that has started").await
+}
+
+/// # Errors
+/// The volume lacks copies, so its server has yet to heal it, or cannot.
+async fn leave_to(config: &ClientConfig, server: &str) -> Result<String> {
+    let view = View::query(config.clone()).await?;
+    view.check_answered()?;
+    match missing_copies(&view.reports).first() {
+        Some(lack) => bail!("left to {server}, but {lack}; see quorum.healing there"),
+        None => Ok(format!("left to {server}")),
+    }
 }
 
 /// Prints the steps of a maintenance.
@@ -171,86 +184,84 @@ pub(super) fn show_events(maintenance: &mut Maintenance) -> Result<()> {
     Ok(())
 }
 
-/// A volume with content.
-pub(super) struct FoundVolume {
+/// A volume of a survey.
+pub(super) struct FoundVolume<'a> {
     /// Names the volume, and has its token.
     pub config: ClientConfig,
-    pub membership: Membership,
-    reports: Rc<[NodeReport]>,
+    /// `None` if no segment can report it.
+    pub membership: Option<&'a Membership>,
+    copies: Copies,
+    reports: &'a [NodeReport],
 }
 
-/// Finds the volume of `--volume`, or else all that the user's tokens show.
+impl FoundVolume<'_> {
+    /// Returns the membership, or the reason why its members cannot be replaced.
+    pub fn changeable(&self) -> Result<&Membership> {
+        let membership = self.membership.context("none of its segments can be opened")?;
+        ensure!(
+            self.has_content(),
+            "no segment that answers has content, so its members cannot be replaced"
+        );
+        Ok(membership)
+    }
+
+    fn has_content(&self) -> bool {
+        let mut segments = self.reports.iter().flat_map(NodeReport::segments);
+        segments.any(|status| status.volume == self.config.volume && status.base.is_some())
+    }
+
+    fn is_healthy(&self) -> bool {
+        let is_settled = |membership: &Membership| {
+            let mut members = membership.members.iter();
+            !membership.is_joint()
+                && members.all(|member| find(self.reports, member.segment).is_some_and(is_well))
+        };
+        self.copies.are_complete() && (!self.has_content() || self.membership.is_some_and(is_settled))
+    }
+}
+
+/// Returns each volume with the token for it.
 ///
 /// # Errors
-/// No node answers.
-pub(super) async fn find_volumes(invocation: &Invocation<'_>) -> Result<BTreeMap<VolumeId, FoundVolume>> {
-    let first = invocation.config()?;
-    let mut surveys = vec![(probe_with_members(&first).await?, first)];
-    if invocation.volume.is_none() {
-        for config in invocation.further_configs()? {
-            match probe_with_members(&config).await {
-                Ok(reports) => surveys.push((reports, config)),
-                Err(error) => eprintln!("quorumctl: skipping the volume of a further token: {error:#}"),
-            }
-        }
-    }
+/// No node answers, or none has the volume of `--volume`.
+pub(super) fn find_volumes(survey: &Survey) -> Result<BTreeMap<VolumeId, FoundVolume<'_>>> {
+    survey.own().check_answered()?;
     let mut found = BTreeMap::new();
-    for (reports, mut config) in surveys {
-        let reports: Rc<[NodeReport]> = reports.into();
+    for View { config, reports } in &survey.views {
         // A node's certificate shows all volumes with each token.
         let permitted = config
             .transport
             .token
             .as_ref()
             .and_then(|token| token.volume().ok());
-        for (volume, membership) in memberships(&reports) {
+        let memberships = memberships(reports);
+        for copies in Copies::of(reports) {
+            let volume = copies.volume;
             if permitted == Some(volume) || !found.contains_key(&volume) {
-                config.volume = Some(volume);
+                let config = ClientConfig {
+                    volume: Some(volume),
+                    ..config.clone()
+                };
+                let membership = memberships.get(&volume).copied();
                 found.insert(
                     volume,
                     FoundVolume {
-                        config: config.clone(),
+                        config,
                         membership,
-                        reports: reports.clone(),
+                        copies,
+                        reports,
                     },
                 );
             }
         }
     }
-    Ok(found)
-}
-
-/// Asks the configured nodes, and the nodes of all members that they know of.
-///
-/// # Errors
-/// No node answers.
-pub(super) async fn probe_with_members(config: &ClientConfig) -> Result<Vec<NodeReport>> {
-    let mut reports = probe(config).await?;
-    if let Some(NodeReport {
-        address,
-        outcome: Err(error),
-    }) = reports.iter().max_by_key(|report| report.outcome.is_ok())
-    {
-        bail!("no storage node answers: {address} {error}");
+    if let Some(volume) = survey.own().config.volume {
+        ensure!(
+            found.contains_key(&volume),
+            "no node that answers has volume {volume}"
+        );
     }
-    let mut more = memberships(&reports)
-        .values()
-        .fold(config.clone(), ClientConfig::with_members);
-    more.nodes.drain(..config.nodes.len());
-    reports.extend(probe(&more).await?);
-    Ok(reports)
-}
-
-/// Returns the highest membership of each volume that has content.
-fn memberships(reports: &[NodeReport]) -> BTreeMap<VolumeId, Membership> {
-    let segments = reports
-        .iter()
-        .flat_map(NodeReport::segments)
-        .filter(|status| status.base.is_some());
-    let mut known =
-        Vec::from_iter(segments.filter_map(|status| status.volume.zip(status.membership.clone())));
-    known.sort_by_key(|(_, membership)| membership.rank());
-    known.into_iter().collect()
+    Ok(found)
 }
 
 pub(super) fn find(reports: &[NodeReport], segment: SegmentId) -> Option<&SegmentStatus> {
@@ -259,25 +270,7 @@ pub(super) fn find(reports: &[NodeReport], segment: SegmentId) -> Option<&Segmen
 
 /// Whether a segment votes and has pages.
 pub(super) fn is_well(status: &SegmentStatus) -> bool {
-    status.state == SegmentState::Active
-        && !status.is_left_behind
-        && (status.indexed_lsn.is_valid() || (status.is_closed && status.counters.page_store_bytes > 0))
-}
-
-/// Whether all members are well. A closed segment does not catch up by itself, so it must have the durable log.
-fn is_healthy(membership: &Membership, reports: &[NodeReport]) -> bool {
-    let statuses = membership
-        .members
-        .iter()
-        .map(|member| find(reports, member.segment));
-    let vdl = statuses
-        .clone()
-        .flatten()
-        .map(|status| status.vdl)
-        .max()
-        .unwrap_or_default();
-    let is_complete = |status: &SegmentStatus| is_well(status) && (!status.is_closed || status.scl >= vdl);
-    !membership.is_joint() && statuses.into_iter().all(|status| status.is_some_and(is_complete))
+    status.state == SegmentState::Active && is_complete_copy(status)
 }
 
 fn has_unavailable_member(membership: &Membership, reports: &[NodeReport]) -> bool {
@@ -288,6 +281,7 @@ fn has_unavailable_member(membership: &Membership, reports: &[NodeReport]) -> bo
             Some(status) => status.state == SegmentState::ReadOnly,
             None => reports
                 .iter()
+                .filter(|report| report.address == member.address)
                 .filter_map(NodeReport::status)
                 .all(|node| node.node != member.node),
         })

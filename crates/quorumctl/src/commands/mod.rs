@@ -8,6 +8,7 @@ pub mod failover;
 pub mod heal;
 pub mod node;
 pub mod pki;
+mod rename;
 mod replace;
 pub mod replica;
 mod upgrade;

@@ -4,20 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use clap::Subcommand;
-use client::{NodeReport, NodeStatus, SegmentStatus, probe};
+use client::{NodeAdmin, NodeHealth, NodeReport, NodeStatus, SegmentStatus, Transport};
+use futures::future::join_all;
 use quorum::segment::SegmentState;
 use serde::Serialize;
 
 use super::replace;
 use crate::invocation::Invocation;
-use crate::output::{bytes, print_json, print_text, table};
+use crate::output::{bytes, print_json, print_text, report_problems, table, warn_of_expiries};
+use crate::survey::Survey;
 
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
     /// Show the segments of each node: their state, how much of the log they have, and what they have done
     #[command(
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 node status\n\n\
-                            The exit status is 1 if a node does not answer or has a problem."
+                            The exit status is 1 if a node does not answer or has a problem, or if a volume lacks copies."
     )]
     Status,
     /// Replace the segments of a node, dead or alive, with new ones on spare nodes
@@ -49,14 +51,41 @@ pub async fn run(invocation: &Invocation<'_>, command: &NodeCommand) -> Result<b
 }
 
 async fn status(invocation: &Invocation<'_>) -> Result<bool> {
-    let reports = probe(&invocation.config()?).await?;
-    let rows: Vec<NodeRow> = reports.iter().flat_map(NodeRow::all_of).collect();
+    let survey = Survey::query(invocation).await?;
+    let (reports, transport) = (survey.own().configured(), &survey.own().config.transport);
+    let healths = join_all(reports.iter().map(|report| health(report, transport))).await;
+    let (mut rows, mut problems) = (Vec::new(), survey.problems());
+    for (report, health) in reports.iter().zip(healths) {
+        if let (Some(NodeStatus { node, .. }), Some(health)) = (report.status(), &health) {
+            warn_of_expiries(health.expiries(node));
+            if health.is_short_of_descriptors {
+                problems.push(format!(
+                    "{node} is short of file descriptors, and opens no further segment"
+                ));
+            }
+        }
+        rows.extend(
+            NodeRow::all_of(report)
+                .into_iter()
+                .map(|row| row.with_health(health.clone())),
+        );
+    }
     if invocation.json {
         print_json(&rows)?;
     } else {
-        print_text(&text(&reports))?;
+        print_text(&text(reports))?;
     }
-    Ok(rows.iter().all(|row| row.is_well))
+    Ok(report_problems(&problems) && rows.iter().all(|row| row.is_well))
+}
+
+/// Asks only a node that has answered before.
+async fn health(report: &NodeReport, transport: &Transport) -> Option<NodeHealth> {
+    report.status()?;
+    NodeAdmin::new(&report.address, transport)
+        .ok()?
+        .health()
+        .await
+        .ok()?
 }
 
 /// One segment, or a node that reports none. LSNs are numbers, as in the protocol.
@@ -72,6 +101,9 @@ struct NodeRow {
     state: Option<&'static str>,
     #[serde(flatten)]
     status: Option<StatusRow>,
+    /// Absent for a node of 0.1.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    health: Option<NodeHealth>,
 }
 
 #[derive(Serialize, Debug)]
@@ -118,6 +150,17 @@ struct StatusRow {
 }
 
 impl NodeRow {
+    /// Adds the node's health, with the servers of this row's volume.
+    fn with_health(self, mut health: Option<NodeHealth>) -> NodeRow {
+        let volume = self.status.as_ref().and_then(|status| status.volume.as_ref());
+        if let Some(health) = &mut health {
+            health
+                .servers
+                .retain(|server| Some(&server.volume.to_string()) == volume);
+        }
+        NodeRow { health, ..self }
+    }
+
     fn all_of(report: &NodeReport) -> Vec<NodeRow> {
         let address = &report.address;
         match &report.outcome {
@@ -143,6 +186,7 @@ impl NodeRow {
                 && state != SegmentState::ReadOnly
                 && status.is_none_or(|status| status.message.is_empty()),
             error: None,
+            health: None,
             node: Some(NodeFacts {
                 node: node.node.to_string(),
                 az: node.az.to_string(),

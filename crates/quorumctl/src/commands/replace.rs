@@ -5,15 +5,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use client::{ClientConfig, Maintenance, NodeAdmin, candidates, observe_volume, order_replacement};
-use quorum::writer::heal::{Candidate, Cause, rank_candidates};
+use client::{ClientConfig, Maintenance, NodeAdmin, observe_volume, order_replacement, rank_nodes};
+use quorum::writer::heal::{Candidate, Cause};
 use types::{Membership, SegmentMember};
 
-use super::heal::{
-    FoundVolume, Outcome, POLL, Progress, find, find_volumes, is_well, probe_with_members, show_events,
-};
+use super::heal::{Outcome, POLL, Progress, find, find_volumes, is_well, show_events};
 use crate::invocation::Invocation;
-use crate::output::bytes;
+use crate::output::{bytes, report_problems};
+use crate::survey::{Survey, View};
 
 /// How often to check whether the volume's server has gone.
 const HOLDER_POLL: Duration = Duration::from_secs(15);
@@ -24,8 +23,9 @@ const MAX_CHANGES: u64 = 8;
 
 /// Marks a node as draining and moves its segments, or removes the mark.
 pub async fn drain(invocation: &Invocation<'_>, node: &str, is_undone: bool) -> Result<bool> {
-    let config = invocation.config()?;
-    let reports = probe_with_members(&config).await?;
+    let view = View::query(invocation.config()?).await?;
+    view.check_answered()?;
+    let View { config, reports } = view;
     let named = reports
         .iter()
         .find(|report| report.status().is_some_and(|status| status.node.0 == node));
@@ -37,46 +37,43 @@ pub async fn drain(invocation: &Invocation<'_>, node: &str, is_undone: bool) -> 
         .set_draining(!is_undone)
         .await
         .with_context(|| format!("node {node}"))?;
-    let outcomes = if is_undone {
-        Vec::new()
-    } else {
-        move_all(invocation, node, None).await?
-    };
-    Outcome::print(invocation, &outcomes)
+    if is_undone {
+        return Outcome::print(invocation, &[]);
+    }
+    let survey = Survey::query(invocation).await?;
+    let outcomes = move_all(&survey, node, None).await?;
+    Ok(Outcome::print(invocation, &outcomes)? & report_problems(&survey.skipped(Some(node))))
 }
 
 /// Moves the segments of a node, which need not answer.
 pub async fn replace(invocation: &Invocation<'_>, node: &str, with: Option<&str>) -> Result<bool> {
-    let outcomes = move_all(invocation, node, with).await?;
+    let survey = Survey::query(invocation).await?;
+    let outcomes = move_all(&survey, node, with).await?;
+    // Any volume may have had a member on a dead node.
+    let has_seen_all = report_problems(&survey.skipped(None));
     ensure!(
         !outcomes.is_empty(),
         "no volume has a member on a node named {node}"
     );
-    Outcome::print(invocation, &outcomes)
+    Ok(Outcome::print(invocation, &outcomes)? && has_seen_all)
 }
 
-async fn move_all(invocation: &Invocation<'_>, node: &str, with: Option<&str>) -> Result<Vec<Outcome>> {
+async fn move_all(survey: &Survey, node: &str, with: Option<&str>) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
-    for (
-        volume,
-        FoundVolume {
-            mut config,
-            membership,
-            ..
-        },
-    ) in find_volumes(invocation).await?
-    {
+    for (volume, found) in find_volumes(survey)? {
+        let mut config = found.config.clone();
         if let Some(address) = with.filter(|address| config.nodes.iter().all(|known| known != address)) {
             config
                 .nodes
                 .extend(ClientConfig::parse(address).context("--with")?.nodes);
         }
-        if let Some(old) = membership.members.iter().find(|member| member.node.0 == node) {
-            outcomes.push(Outcome::of(
-                volume,
-                move_member(&config, &membership, old, with).await,
-            ));
-        }
+        let mut members = found.membership.iter().flat_map(|membership| &membership.members);
+        let result = match (found.changeable(), members.find(|member| member.node.0 == node)) {
+            (Ok(membership), Some(old)) => move_member(&config, membership, old, with).await,
+            (Err(error), old) if old.is_some() || found.membership.is_none() => Err(error),
+            _ => continue,
+        };
+        outcomes.push(Outcome::of(volume, result));
     }
     Ok(outcomes)
 }
@@ -87,12 +84,13 @@ async fn choose_node(
     old: &SegmentMember,
     with: Option<&str>,
 ) -> Result<Candidate> {
-    let candidates = candidates(&probe_with_members(config).await?);
+    let view = View::query(config.clone()).await?;
+    view.check_answered()?;
     let cause = with.map_or(Cause::Unavailable, |address| Cause::Ordered(address.to_owned()));
     // An interrupted command may have left its new member joining.
     let members = Vec::from_iter(membership.old_set().cloned());
-    match rank_candidates(old, &cause, &members, &candidates).first() {
-        Some(best) => Ok((*best).clone()),
+    match rank_nodes(old, &cause, &members, &view.reports).first() {
+        Some(best) => Ok(best.clone()),
         None => bail!(cause.lack_of_node(old)),
     }
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 use clap::Subcommand;
-use client::{LocateError, LocatedVolume, SegmentStatus, locate_volume};
+use client::{LocateError, LocatedVolume, SegmentStatus, locate_volume, with_name_lock};
 use quorum::QuorumSet;
 use quorum::segment::SegmentState;
 use serde::Serialize;
@@ -12,16 +12,18 @@ use super::archive::restore::{self, RestoreCommand};
 use super::clone::{self, CloneFlags};
 use super::export::{self, Export};
 use super::node::state_name;
+use super::rename::{self, Rename};
 use super::upgrade::{self, UpgradeFlags};
 use super::volumes::{self, Create, Delete};
 use crate::invocation::Invocation;
-use crate::output::{print_json, print_text, table};
+use crate::output::{print_json, print_text, report_problems, table};
+use crate::survey::missing_copies;
 
 #[derive(Subcommand, Debug)]
 pub enum VolumeCommand {
     /// List the volumes that the nodes keep
     #[command(
-        after_help = "Example:\n  quorumctl --nodes NODES volume list\n\nThe exit status is 1 if a node does not answer."
+        after_help = "Example:\n  quorumctl --nodes NODES volume list\n\nThe exit status is 1 if a node does not answer, or if a volume lacks copies."
     )]
     List,
     /// Create an empty volume, and print its UUID
@@ -39,6 +41,11 @@ pub enum VolumeCommand {
         after_help = "Example:\n  quorumctl --nodes NODES volume restore --from s3://backups/pg --volume shop --time '2026-03-01 14:30:00+01' --name before\n\nThe original may keep running, or may be gone. The new volume has no replication slots, and its subscriptions are\ndisabled. If the restore breaks off, the same command continues it."
     )]
     Restore(RestoreCommand),
+    /// Give the volume another name
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume rename shop-old\n\nThe volume's servers may keep running. The command needs four of the six segments, and may be repeated."
+    )]
+    Rename(Rename),
     /// Delete a volume and all of its data
     #[command(
         after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume delete\n\nThe volume's writer must be stopped. The exit status is 1 if a member could not be deleted: repeat the command when\nits node is back."
@@ -46,7 +53,7 @@ pub enum VolumeCommand {
     Delete(Delete),
     /// Show the volume's identity, members, epoch and owner, and whether it can be written to
     #[command(
-        after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 volume show\n\nThe exit status is 1 if the segments that can take part are not a write quorum."
+        after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 volume show\n\nThe exit status is 1 if the volume lacks copies."
     )]
     Show,
     /// Export the volume's content as an ordinary data directory, which a stock PostgreSQL can start
@@ -62,9 +69,25 @@ pub enum VolumeCommand {
 }
 
 pub async fn run(invocation: &Invocation<'_>, command: &VolumeCommand) -> Result<bool> {
+    let new_name = match command {
+        VolumeCommand::Create(create) => create.name.as_ref(),
+        VolumeCommand::Clone(flags) => flags.name.as_ref(),
+        VolumeCommand::Restore(restore) => restore.name.as_ref(),
+        VolumeCommand::Rename(rename) => Some(&rename.name),
+        _ => None,
+    };
+    let work = Box::pin(dispatch(invocation, command));
+    match new_name {
+        Some(name) => with_name_lock(&invocation.config()?, name, work).await?,
+        None => work.await,
+    }
+}
+
+async fn dispatch(invocation: &Invocation<'_>, command: &VolumeCommand) -> Result<bool> {
     match command {
         VolumeCommand::List => volumes::list(invocation).await,
         VolumeCommand::Create(create) => volumes::create(invocation, create).await,
+        VolumeCommand::Rename(flags) => rename::run(invocation, flags).await,
         VolumeCommand::Delete(delete) => volumes::delete(invocation, delete).await,
         VolumeCommand::Clone(flags) => clone::run(invocation, flags).await,
         VolumeCommand::Restore(command) => restore::run(invocation, command).await,
@@ -76,7 +99,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &VolumeCommand) -> Result
 
 async fn show(invocation: &Invocation<'_>) -> Result<bool> {
     let config = invocation.config()?;
-    let row = match locate_volume(&config).await {
+    let located = match locate_volume(&config).await {
         Err(LocateError::NoVolume) => bail!(
             "the nodes do not have a volume. The first start of a PostgreSQL server with shared_preload_libraries = 'pg_quorum' creates one"
         ),
@@ -84,14 +107,15 @@ async fn show(invocation: &Invocation<'_>) -> Result<bool> {
             "no storage node responds with the volume; check that the nodes are running, that their addresses are correct, and that either both they and this client use TLS or neither does:\n  {}",
             problems.join("\n  ")
         ),
-        located => VolumeRow::of(&located?),
+        located => located?,
     };
+    let row = VolumeRow::of(&located);
     if invocation.json {
         print_json(&row)?;
     } else {
         print_text(&row.text())?;
     }
-    Ok(row.is_writable)
+    Ok(report_problems(&missing_copies(&located.reports)) && row.is_writable)
 }
 
 #[derive(Serialize, Debug)]

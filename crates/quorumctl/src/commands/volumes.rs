@@ -6,7 +6,6 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 use client::{
     ListedVolume, NodeReport, SegmentStatus, VolumeList, create_volume, delete_volume, highest_membership,
-    probe,
 };
 use quorum::segment::{ANY_CLUSTER, SegmentState};
 use serde::Serialize;
@@ -14,13 +13,14 @@ use serde_json::json;
 use types::{Lsn, VolumeId, VolumeName};
 
 use crate::invocation::Invocation;
-use crate::output::{ask, bytes, print_json, print_text, table};
+use crate::output::{ask, bytes, print_json, print_text, report_problems, table};
+use crate::survey::Survey;
 
 #[derive(Args, Debug)]
 pub struct Create {
     /// A name that --volume accepts in place of the UUID
     #[arg(long)]
-    name: Option<VolumeName>,
+    pub name: Option<VolumeName>,
 }
 
 #[derive(Args, Debug)]
@@ -38,7 +38,7 @@ struct ListRow {
     /// `empty`, `in_use` or `idle`.
     state: &'static str,
     members: usize,
-    /// The undamaged members on the nodes that were asked.
+    /// The undamaged members that have answered.
     members_found: usize,
     vdl: u64,
     /// Log and pages of the largest member.
@@ -102,17 +102,8 @@ impl ListRow {
 }
 
 pub async fn list(invocation: &Invocation<'_>) -> Result<bool> {
-    let mut reports = probe(&invocation.config()?).await?;
-    if invocation.volume.is_none() {
-        for config in invocation.further_configs()? {
-            reports.extend(
-                probe(&config)
-                    .await?
-                    .into_iter()
-                    .filter(|report| report.outcome.is_ok()),
-            );
-        }
-    }
+    let survey = Survey::query(invocation).await?;
+    let reports = survey.reports();
     let mut rows: Vec<ListRow> = VolumeList::of(&reports)
         .0
         .into_iter()
@@ -128,18 +119,21 @@ pub async fn list(invocation: &Invocation<'_>) -> Result<bool> {
             &cells,
         ))?;
     }
-    for report in &reports {
-        if let Err(error) = &report.outcome {
-            eprintln!("quorumctl: {} {error}", report.address);
-        }
-    }
-    Ok(reports.iter().all(|report| report.outcome.is_ok()))
+    let silent = survey
+        .own()
+        .configured()
+        .iter()
+        .filter_map(|report| Some(format!("{} {}", report.address, report.outcome.as_ref().err()?)));
+    Ok(report_problems(&Vec::from_iter(silent.chain(survey.problems()))))
 }
 
 pub async fn create(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
     let mut config = invocation.config()?;
     if let (None, Some(token)) = (config.volume, &config.transport.token) {
         config.volume = Some(token.volume()?);
+    }
+    if let Some(name) = &create.name {
+        invocation.check_name_is_free(name, config.volume).await?;
     }
     let volume = create_volume(&config, ANY_CLUSTER, create.name.as_ref(), &|text| {
         eprintln!("{text}")

@@ -34,7 +34,7 @@ pub struct RestoreCommand {
     pub flags: RestoreFlags,
     /// A name for the new volume, which --volume accepts in place of the UUID
     #[arg(long)]
-    name: Option<VolumeName>,
+    pub name: Option<VolumeName>,
 }
 
 #[derive(Args, Debug)]
@@ -200,10 +200,8 @@ impl Restoring<'_> {
     }
 
     async fn choose(&self, config: &ClientConfig) -> Result<Choices> {
-        if let Some(name) = &self.name
-            && let Some(other) = self.invocation.volumes().await?.named(name).0.pop()
-        {
-            bail!("volume {other} already exists");
+        if let Some(name) = &self.name {
+            self.invocation.check_name_is_free(name, None).await?;
         }
         let nodes = choose_nodes(config).await?;
         let token = match &self.flags.new_token {

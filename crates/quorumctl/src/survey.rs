@@ -1,0 +1,172 @@
+//! The nodes' reports for each of the user's tokens, and the volumes that they leave out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail};
+use client::{ClientConfig, Copies, NodeReport, VolumeList, probe};
+use futures::{StreamExt, TryStreamExt, stream};
+use types::{Membership, NodeName, VolumeId};
+
+use crate::invocation::Invocation;
+use crate::output::warn_of_expiries;
+
+/// How many tokens to use at a time. Each takes a connection to every node.
+const CONCURRENT_TOKENS: usize = 16;
+
+/// The reports for one token.
+pub struct View {
+    pub config: ClientConfig,
+    /// The configured addresses come first, and then those of members that were not found there.
+    pub reports: Vec<NodeReport>,
+}
+
+impl View {
+    pub async fn query(config: ClientConfig) -> Result<View> {
+        let mut reports = probe(&config).await?;
+        let members = memberships(&reports)
+            .into_values()
+            .flat_map(|membership| &membership.members);
+        let elsewhere = members.filter(|member| {
+            reports
+                .iter()
+                .all(|report| report.address != member.address && report.segment(member.segment).is_none())
+        });
+        let nodes = Vec::from_iter(BTreeSet::from_iter(
+            elsewhere.map(|member| member.address.clone()),
+        ));
+        reports.extend(
+            probe(&ClientConfig {
+                nodes,
+                ..config.clone()
+            })
+            .await?,
+        );
+        Ok(View { config, reports })
+    }
+
+    /// Returns the reports of the configured addresses.
+    pub fn configured(&self) -> &[NodeReport] {
+        &self.reports[..self.config.nodes.len()]
+    }
+
+    /// # Errors
+    /// No node has answered.
+    pub fn check_answered(&self) -> Result<()> {
+        match self.reports.iter().max_by_key(|report| report.outcome.is_ok()) {
+            Some(NodeReport {
+                address,
+                outcome: Err(error),
+            }) => bail!("no storage node answers: {address} {error}"),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The volume of `--volume`, or else all that the user's tokens show.
+pub struct Survey {
+    /// The user's own token comes first.
+    pub views: Vec<View>,
+}
+
+impl Survey {
+    pub async fn query(invocation: &Invocation<'_>) -> Result<Survey> {
+        let mut configs = vec![invocation.config()?];
+        if invocation.volume.is_none() {
+            configs.extend(invocation.further_configs()?);
+        }
+        let views: Vec<View> = stream::iter(configs)
+            .map(View::query)
+            .buffered(CONCURRENT_TOKENS)
+            .try_collect()
+            .await?;
+        let in_use = views
+            .iter()
+            .filter(|view| !VolumeList::of(&view.reports).0.is_empty());
+        warn_of_expiries(in_use.flat_map(|view| view.config.transport.expiries()));
+        Ok(Survey { views })
+    }
+
+    pub fn own(&self) -> &View {
+        &self.views[0]
+    }
+
+    /// Returns the reports for all tokens.
+    pub fn reports(&self) -> Vec<NodeReport> {
+        self.views.iter().flat_map(|view| view.reports.clone()).collect()
+    }
+
+    /// Returns a line for each volume that lacks copies, and for each token whose volume could not be checked.
+    pub fn problems(&self) -> Vec<String> {
+        [missing_copies(&self.reports()), self.failed_tokens()].concat()
+    }
+
+    /// Returns lines about the volumes that no token shows, on one node or on all.
+    pub fn skipped(&self, node: Option<&str>) -> Vec<String> {
+        let mut nodes = Vec::from_iter(self.nodes_with_hidden_volumes().iter().map(ToString::to_string));
+        nodes.retain(|name| node.is_none_or(|node| node == name));
+        if nodes.is_empty() {
+            return Vec::new();
+        }
+        let mut lines = self.failed_tokens();
+        lines.push(format!(
+            "skipped volumes on {} that no token here permits; run the command for each volume, with --volume and its token",
+            nodes.join(", ")
+        ));
+        lines
+    }
+
+    fn failed_tokens(&self) -> Vec<String> {
+        // The token of a deleted volume may expire without harm.
+        if self.nodes_with_hidden_volumes().is_empty() {
+            return Vec::new();
+        }
+        let failures = self.views.iter().filter_map(|view| {
+            let (token, error) = (
+                view.config.transport.token.as_ref()?,
+                view.check_answered().err()?,
+            );
+            Some(format!(
+                "skipped the volume of {}: {error}",
+                token.path().display()
+            ))
+        });
+        failures.collect()
+    }
+
+    fn nodes_with_hidden_volumes(&self) -> BTreeSet<&NodeName> {
+        if self.own().config.volume.is_some() {
+            return BTreeSet::new();
+        }
+        let answers = self
+            .views
+            .iter()
+            .flat_map(|view| &view.reports)
+            .filter_map(|report| Some((report.status()?, VolumeList::of(std::slice::from_ref(report)).0)));
+        let mut nodes = BTreeMap::<_, (u64, BTreeSet<VolumeId>)>::new();
+        for (status, volumes) in answers {
+            let (kept, seen) = nodes.entry(&status.node).or_default();
+            let at_least = volumes.len() as u64 + u64::from(status.has_other_volumes);
+            *kept = status.volume_count.unwrap_or(at_least).max(*kept);
+            seen.extend(volumes.iter().map(|listed| listed.volume));
+        }
+        nodes.retain(|_, (kept, seen)| *kept > seen.len() as u64);
+        nodes.into_keys().collect()
+    }
+}
+
+/// Returns a line for each volume that lacks copies.
+pub fn missing_copies(reports: &[NodeReport]) -> Vec<String> {
+    let incomplete = Copies::of(reports)
+        .into_iter()
+        .filter(|copies| !copies.are_complete());
+    incomplete.map(|copies| copies.to_string()).collect()
+}
+
+/// Returns the highest membership of each volume.
+pub fn memberships(reports: &[NodeReport]) -> BTreeMap<VolumeId, &Membership> {
+    let segments = reports.iter().flat_map(NodeReport::segments);
+    let mut known =
+        Vec::from_iter(segments.filter_map(|status| status.volume.zip(status.membership.as_ref())));
+    known.sort_by_key(|(_, membership)| (membership.rank(), membership.address_revision));
+    known.into_iter().collect()
+}
