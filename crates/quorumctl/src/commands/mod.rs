@@ -9,6 +9,7 @@ pub mod heal;
 pub mod node;
 pub mod pki;
 mod rebuild;
+mod rename;
 mod replace;
 pub mod replica;
 mod settings;
