@@ -109,7 +109,6 @@ pub struct AttachSettings {
 
 impl AttachSettings {
     fn current(occasion: Occasion, takes_over: bool) -> Result<AttachSettings> {
-        crate::link::lookups::configure();
         let tls = crate::settings::tls_files();
         Ok(AttachSettings {
             pgdata: server::data_directory(),

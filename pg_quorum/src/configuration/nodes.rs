@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use client::{Attachment, Transport, VolumeValues};
 use quorum::values::ValueVersion;
 
-use crate::os::thread::spawn_quiet_thread;
+use crate::os::thread::block_on_quiet_thread;
 use crate::pg::server;
 use crate::{settings, shared};
 
@@ -38,15 +38,7 @@ pub fn current_attachment() -> Result<Attachment> {
 /// Runs requests for a process without a runtime, on a thread that receives no signals. They must not call PostgreSQL.
 pub fn block_on<T: Send + 'static>(requests: impl AsyncFnOnce(Transport) -> T + Send + 'static) -> Result<T> {
     let transport = settings::transport()?;
-    let body = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let outcome = runtime.block_on(requests(transport));
-        // The lookup of a silent node's name may still be running.
-        runtime.shutdown_background();
-        Ok(outcome)
-    };
-    let ended = spawn_quiet_thread("values", body)?.join();
-    ended.map_err(|_| anyhow!("the thread that asks the nodes has panicked"))?
+    Ok(block_on_quiet_thread("values", async move || {
+        requests(transport).await
+    })?)
 }

@@ -38,6 +38,7 @@ pub fn init() {
     refuse_late_load();
     report::without_backtraces();
     settings::define();
+    crate::link::lookups::configure();
     let later_libraries = configuration::inherit();
     settings::force();
     match find() {

@@ -14,14 +14,14 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use client::{Attachment, ClientConfig, StateError, Transport, observe_volume, read_wal};
 use pgrx::PgSqlErrorCode;
 use types::Lsn;
 use wal::{RawRecord, WalLayout, WalSplitter};
 
 use super::LinkSettings;
-use crate::os::thread::spawn_quiet_thread;
+use crate::os::thread::block_on_quiet_thread;
 use crate::pg::process::postmaster_death;
 use crate::pg::xlog::standby;
 use crate::pg::{report, server};
@@ -135,7 +135,6 @@ fn wait_for_log(state: &SharedState, record: Fingerprint) -> VecDeque<Fingerprin
     }
 }
 
-/// Contacts the nodes on a thread without signals, so that the threads of its runtime receive none either.
 fn ask_nodes(record: Fingerprint) -> anyhow::Result<VecDeque<Fingerprint>> {
     let attached = pgdata::load_attachment(&server::data_directory())?
         .context("this directory is not attached to a volume")?;
@@ -147,23 +146,13 @@ fn ask_nodes(record: Fingerprint) -> anyhow::Result<VecDeque<Fingerprint>> {
     .with_members(&attached.membership);
     // Each node is asked once, because the epoch may change.
     config.transport.timeouts.quorum = Duration::ZERO;
-    let body = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let outcome = runtime.block_on(async {
-            let mut volume = observe_volume(&config).await?;
-            // Nodes that have restarted may know a lower VDL than at the attach.
-            volume.vdl = volume.vdl.max(attached.vdl);
-            anyhow::ensure!(volume.vdl > record.start, "the volume ends at {}", volume.vdl);
-            Ok(read_fingerprints(&volume, record, &config.transport).await?)
-        });
-        // The lookup of a silent node's name may still be running.
-        runtime.shutdown_background();
-        outcome
-    };
-    let outcome = spawn_quiet_thread("log check", body)?.join();
-    outcome.map_err(|_| anyhow!("the thread that reads the log has panicked"))?
+    block_on_quiet_thread("log check", async move || {
+        let mut volume = observe_volume(&config).await?;
+        // Nodes that have restarted may know a lower VDL than at the attach.
+        volume.vdl = volume.vdl.max(attached.vdl);
+        anyhow::ensure!(volume.vdl > record.start, "the volume ends at {}", volume.vdl);
+        Ok(read_fingerprints(&volume, record, &config.transport).await?)
+    })?
 }
 
 async fn read_fingerprints(

@@ -13,7 +13,7 @@ use quorum::slots::{ReplicationSlot, Slots};
 use types::Lsn;
 
 use super::{LinkSettings, ship_without_worker};
-use crate::os::thread::spawn_quiet_thread;
+use crate::os::thread::block_on_quiet_thread;
 use crate::pg::process::postmaster_death;
 use crate::pg::server;
 use crate::pg::session::wait_event::WaitEvent;
@@ -70,7 +70,6 @@ fn check_may_wait() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Contacts the nodes on a thread without signals, so that the threads of its runtime receive none either.
 fn replace(name: String, slot: Option<ReplicationSlot>) -> anyhow::Result<()> {
     let mut settings = LinkSettings::current()?;
     settings.transport.timeouts.quorum = ATTEMPT;
@@ -79,30 +78,22 @@ fn replace(name: String, slot: Option<ReplicationSlot>) -> anyhow::Result<()> {
         slots.remove(&name);
         slots.extend(slot.clone().map(|slot| (name.clone(), slot)));
     };
-    let body = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let outcome = runtime.block_on(async {
-            tokio::select! {
-                biased;
-                outcome = fail_when_given_up(settings.shutdown_patience) => outcome,
-                outcome = update(&pgdata, &settings.transport, change) => outcome,
-            }
-        });
-        // The lookup of a silent node's name may still be running.
-        runtime.shutdown_background();
-        outcome
+    let body = async move || {
+        tokio::select! {
+            biased;
+            outcome = fail_when_given_up(settings.shutdown_patience) => outcome,
+            outcome = update(&pgdata, &settings.transport, change) => outcome,
+        }
     };
     postmaster_death::die_with_postmaster();
     let _waiting = WaitEvent::SyncRep.begin();
-    let outcome = spawn_quiet_thread("slots", body)?.join();
+    let outcome = block_on_quiet_thread("slots", body);
     if state().slot_saves.is_given_up() && state().link_gone() {
         // The shutdown checkpoint must not wait for the same nodes again.
         state().set_give_up_commits();
         syncrep::terminate_waiters();
     }
-    outcome.map_err(|_| anyhow!("the thread that saves slots has panicked"))?
+    outcome?
 }
 
 async fn fail_when_given_up(shutdown_patience: Duration) -> anyhow::Result<()> {

@@ -7,14 +7,14 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use client::{Attachment, ClientConfig, PageReader, SlruRequest, observe_volume};
 use pgdata::SLRU_PAGES_PER_FILE;
 use types::SlruKind;
 
 use super::LinkSettings;
 use super::reading::pages;
-use crate::os::thread::spawn_quiet_thread;
+use crate::os::thread::block_on_quiet_thread;
 use crate::pg::server;
 use crate::shared::{LinkState, state};
 
@@ -33,7 +33,7 @@ pub fn fetch_slru_file(kind: SlruKind, first_page: u32, timeout: Duration) -> an
         transport: LinkSettings::current()?.transport,
     };
     let pgdata = server::data_directory();
-    let body = move || {
+    let body = async move || {
         let pages: Vec<u32> = (first_page..).take(SLRU_PAGES_PER_FILE as usize).collect();
         let lsn = state().vdl();
         let not_modified_since = state().read_floor().min(lsn);
@@ -44,16 +44,9 @@ pub fn fetch_slru_file(kind: SlruKind, first_page: u32, timeout: Duration) -> an
             not_modified_since,
             timeout,
         };
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let outcome = runtime.block_on(read(&pgdata, config, request));
-        // The lookup of a silent node's name may still be running.
-        runtime.shutdown_background();
-        outcome
+        read(&pgdata, config, request).await
     };
-    let outcome = spawn_quiet_thread("slru", body)?.join();
-    outcome.map_err(|_| anyhow!("the thread that fetches the file has panicked"))?
+    block_on_quiet_thread("slru", body)?
 }
 
 async fn read(pgdata: &Path, mut config: ClientConfig, request: SlruRequest<'_>) -> anyhow::Result<Vec<u8>> {

@@ -19,3 +19,25 @@ pub fn spawn_quiet_thread<T: Send + 'static>(
         thread
     }
 }
+
+/// Runs requests for a process without a runtime. They run on a quiet thread, so that the runtime's own threads receive no signals
+/// either, and must not call PostgreSQL.
+///
+/// # Errors
+/// The thread or its runtime could not be created, or it has panicked.
+pub fn block_on_quiet_thread<T: Send + 'static>(
+    name: &str,
+    requests: impl AsyncFnOnce() -> T + Send + 'static,
+) -> std::io::Result<T> {
+    let body = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let outcome = runtime.block_on(requests());
+        // The lookup of a silent node's name may still be running.
+        runtime.shutdown_background();
+        Ok(outcome)
+    };
+    let ended = spawn_quiet_thread(name, body)?.join();
+    ended.map_err(|_| std::io::Error::other(format!("the thread \"{name}\" has panicked")))?
+}
