@@ -7,6 +7,7 @@
 //!         /files/<uuid>.<n>                             a piece of a page store's file
 //!         /snapshots/<applied>.<log_from>.<uuid>.open   the manifest, written before the files
 //!         /snapshots/<applied>.<log_from>.<uuid>.json   the same, written after them
+//!         /values/<name>.<epoch>.<number>               the newest configuration and statistics
 //!         /verified.<uuid>                              left by a verification that found nothing wrong
 //!         /expired.<lsn>.<segment>                      a former member's vote to delete all of this
 //! <volume>.init                                         permits the nodes to begin again here
@@ -30,6 +31,7 @@ mod store;
 mod timestamp;
 mod upload_snapshot;
 mod upload_wal;
+mod values;
 mod verify;
 mod volume;
 

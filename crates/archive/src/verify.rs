@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorum::values::ValueName;
 use types::Lsn;
 use uuid::Uuid;
 
@@ -79,6 +80,9 @@ impl VolumeArchive {
                 .map(|gap| ArchiveError::Gap(gap).to_string()),
         );
         found.note(self.archive.read_claim(self.identity.volume).await)?;
+        for name in ValueName::ALL {
+            found.note(self.value(name).await)?;
+        }
         let mut seen = BTreeSet::new();
         for snapshot in &snapshots {
             let Some(manifest) = found.note(self.manifest(*snapshot).await)? else {

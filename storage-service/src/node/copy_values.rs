@@ -28,7 +28,6 @@ pub struct PeerValues {
 /// The versions of a segment's own values, in the order of [`ValueName::ALL`]. `None` stands for a damaged file.
 pub type OwnVersions = [Option<ValueVersion>; ValueName::ALL.len()];
 
-/// Blocks.
 pub fn own_versions(segment: &Segment) -> OwnVersions {
     ValueName::ALL.map(|name| segment.value_file(name).version())
 }

@@ -20,12 +20,14 @@ use crate::disk::{Disk, is_no_space};
 /// Ends with the version of the format.
 const MAGIC: &[u8] = b"PGQVALUE1";
 
-/// The file of one value. All functions block.
+/// The file of one value. All functions but [`ValueFile::version`] block.
 pub(crate) struct ValueFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// `None` while the file is damaged. Locked while the file is read or written.
+    /// `None` while the file is damaged.
     version: Mutex<Option<ValueVersion>>,
+    /// Held while the file is read or written.
+    access: Mutex<()>,
 }
 
 impl ValueFile {
@@ -34,6 +36,7 @@ impl ValueFile {
             disk,
             path: dir.join(name.as_str()),
             version: Mutex::new(Some(ValueVersion::NONE)),
+            access: Mutex::default(),
         };
         file.read();
         file
@@ -46,10 +49,10 @@ impl ValueFile {
 
     /// Returns `None` if the file is damaged.
     pub fn read(&self) -> Option<SavedValue> {
-        let mut version = self.version.lock();
+        let (_access, version) = (self.access.lock(), self.version());
         let saved = match self.disk.read(&self.path) {
             Ok(Some(stored)) => decode(&stored),
-            Ok(None) if *version == Some(ValueVersion::NONE) => Some(SavedValue::default()),
+            Ok(None) if version == Some(ValueVersion::NONE) => Some(SavedValue::default()),
             Ok(None) | Err(_) => None,
         };
         if saved.is_none() && version.is_some() {
@@ -58,16 +61,16 @@ impl ValueFile {
                 self.path.display()
             );
         }
-        *version = saved.as_ref().map(|saved| saved.version);
+        *self.version.lock() = saved.as_ref().map(|saved| saved.version);
         saved
     }
 
     /// Makes `new` durable, unless this or a newer version is.
     pub fn persist(&self, new: &SavedValue) -> io::Result<()> {
-        let mut version = self.version.lock();
-        if *version < Some(new.version) {
+        let (_access, version) = (self.access.lock(), self.version());
+        if version < Some(new.version) {
             self.disk.replace(&self.path, &encode(new))?;
-            *version = Some(new.version);
+            *self.version.lock() = Some(new.version);
         }
         Ok(())
     }

@@ -11,5 +11,6 @@ mod moments;
 mod needed;
 mod one_member;
 mod s3;
+mod settings;
 mod stores;
 mod way_back;

@@ -3,15 +3,17 @@
 //! * `turn`: whose turn it is. It only saves work: two members that upload at the same time do no harm
 //! * `watch`: the lag, the exchange of reports with the peers, and the file that remembers them
 //! * `wal`, `snapshots`: the uploads, which do not wait for each other
+//! * `values`: configuration and statistics, which go with the WAL
 //! * `access`: whether this member sees the same archive
 //!
-//! Invariant: only WAL at or below the VDL is uploaded. No commit waits for these tasks, and without new WAL they make no
+//! Invariant: only WAL at or below the VDL is uploaded. No commit waits for these tasks, and without new WAL or values they make no
 //! request.
 
 mod access;
 mod options;
 mod snapshots;
 mod turn;
+mod values;
 mod wal;
 mod watch;
 

@@ -9,6 +9,7 @@ use tokio::task::block_in_place;
 use types::Lsn;
 use wal::WalBuilder;
 
+use super::values::NotedValues;
 use super::{INTERVAL, Member, durable_end};
 use crate::log::LogRecords;
 
@@ -22,14 +23,14 @@ const READ_BYTES: usize = 1 << 20;
 impl Member {
     /// Runs until the task is aborted.
     pub(in crate::node) async fn upload_wal(self) {
-        let mut pause = INTERVAL;
+        let (mut pause, mut values) = (INTERVAL, self.note_values());
         loop {
-            if !self.is_wal_due() {
+            if !self.are_values_due(&values) && !self.is_wal_due() {
                 tokio::time::sleep(INTERVAL).await;
                 continue;
             }
             self.archiver.state.lock().busy_since = Some(Instant::now());
-            let outcome = self.upload_next().await;
+            let outcome = self.upload_next(&mut values).await;
             self.archiver.state.lock().busy_since = None;
             self.note(|state| &mut state.wal_failure, &outcome);
             if outcome.is_ok() {
@@ -57,13 +58,14 @@ impl Member {
     }
 
     /// Uploads one object. This usually needs no listing, so its time does not depend on the size of the archive.
-    async fn upload_next(&self) -> Result<(), ArchiveError> {
+    async fn upload_next(&self, values: &mut NotedValues) -> Result<(), ArchiveError> {
         let archive = match self.archiver.settings.archive.claimed(&self.identity()?).await? {
             Some(archive) if self.archived_lsn() >= self.range().start && self.has_end(&archive).await? => {
                 archive
             }
             _ => self.refresh().await?,
         };
+        self.upload_values(&archive, values).await?;
         self.wait_for_longer_logs().await;
         let (durable, archived) = (self.range(), self.archived_lsn());
         // The archive begins where the first snapshot will, and not with all the log that a clone has inherited.

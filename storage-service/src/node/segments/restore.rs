@@ -18,6 +18,7 @@ use proto::convert::{RestoreRequest, RestoreStep};
 use quorum::Refusal;
 use quorum::fork::restored_meta;
 use quorum::segment::{Assignment, CompleteBase, SegmentMeta};
+use quorum::values::ValueName;
 use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
 use tonic::Status;
@@ -28,7 +29,7 @@ use super::{Entry, Segments};
 use crate::derived::{DerivedError, OpenSnapshot, SNAPSHOT_FORMATS};
 use crate::node::archiver::DRILL_FILE;
 use crate::node::{NoAnswer, VolumeLabel};
-use crate::segment::Segment;
+use crate::segment::{Segment, ValueFile};
 
 const PROGRESS_FILE: &str = "restore.json";
 const FILES: &str = "files";
@@ -110,6 +111,19 @@ impl Segments {
         })
         .await
         .map_err(failed)?;
+        for name in ValueName::ALL {
+            match archive.value(name).await {
+                Ok(saved) => {
+                    block_in_place(|| ValueFile::open(self.disk().clone(), dir, name).inherit(saved))
+                        .map_err(disk)?
+                }
+                // The data must not depend on it. Without rules, a new directory admits only local clients.
+                Err(error @ ArchiveError::Damaged { .. }) => {
+                    tracing::warn!("restoring without the {}: {error}", name.as_str())
+                }
+                Err(error) => return Err(failed(error)),
+            }
+        }
         progress.fetched = Some(request.end);
         block_in_place(|| self.save_progress(dir, &progress)).map_err(disk)?;
         Ok(progress.segment)

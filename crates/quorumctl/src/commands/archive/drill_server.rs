@@ -73,7 +73,7 @@ impl Server {
         let sockets = self.directory.display().to_string().replace('\'', "''");
         writeln!(
             file,
-            "{}\nlisten_addresses = ''\nport = {PORT}\nunix_socket_directories = '{sockets}'",
+            "pg_quorum.volume_settings = off\n{}\nlisten_addresses = ''\nport = {PORT}\nunix_socket_directories = '{sockets}'",
             settings.join("\n")
         )?;
         let started = self.pg_ctl(&["start", "--log=log", "--timeout=3600"]).await;
