@@ -22,6 +22,7 @@ mod node;
 mod packages;
 mod postgres_source;
 mod process;
+mod promtool;
 mod release;
 mod root;
 mod seaweedfs;
@@ -40,6 +41,7 @@ pub use postgres_source::{PostgresSource, extension_source, pg_isolation_regress
 pub use process::{
     all_processes, descendants, is_alive, is_alive_as, kill, wait_until_gone, wait_until_reaped,
 };
+pub use promtool::promtool;
 pub use release::Release;
 pub use root::as_root;
 pub use rustix::process::Signal;

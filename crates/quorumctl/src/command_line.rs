@@ -8,7 +8,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use tls::TlsFiles;
 
-use crate::commands::{archive, compute, failover, heal, node, pki, replica, volume, wal};
+use crate::commands::{archive, compute, doctor, failover, heal, node, pki, replica, volume, wal};
 use crate::invocation::Invocation;
 use crate::output::print_text;
 
@@ -74,6 +74,8 @@ enum Command {
     Failover(failover::FailoverCommand),
     /// Replace lost segments of volumes that have no server
     Heal(heal::HealCommand),
+    /// Check whether the volumes would survive a failure now
+    Doctor(doctor::DoctorCommand),
     /// Print the script with which a shell completes these commands
     #[command(after_help = "Example:\n  source <(quorumctl completions bash)")]
     Completions { shell: Shell },
@@ -151,6 +153,7 @@ fn run(cli: &Cli) -> Result<bool> {
             Command::Compute(command) => compute::run(&context, command).await,
             Command::Replica(command) => replica::run(&context, command).await,
             Command::Heal(command) => heal::run(&context, command).await,
+            Command::Doctor(command) => doctor::run(&context, command).await,
             Command::Pki(command) => pki::run(&context, command),
             Command::Failover(command) => failover::run(&context, command).await,
             Command::Completions { shell } => print_completions(*shell).map(|()| true),

@@ -38,6 +38,7 @@ pub fn own_details() -> ServerDetails {
             can_follow: settings::can_follow(),
             is_read_only: config::get("default_transaction_read_only") == "on",
         },
+        setting_differences: crate::configuration::differences(),
         ..ServerDetails::default()
     }
 }

@@ -23,4 +23,4 @@ mod watch;
 pub use alter_system::after_alter_system;
 pub use exchange::{Role, after_attach};
 pub use start::{inherit, note_started};
-pub use watch::watch;
+pub use watch::{differences, watch};

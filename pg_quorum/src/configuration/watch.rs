@@ -1,11 +1,12 @@
 //! The link worker's task that publishes a writer's reloads, and brings a replica the volume's changes.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use client::{Attachment, Transport, VolumeValues};
-use pgdata::configuration::ConfigurationState;
+use pgdata::configuration::{ConfigurationState, PRELOAD};
 use quorum::values::{ValueName, ValueVersion};
 use tokio::sync::watch::Receiver;
 
@@ -13,6 +14,7 @@ use super::alter_system::LOCK_POLL;
 use super::exchange::{Exchange, Role};
 use super::{local_files, nodes};
 use crate::os::thread::spawn_quiet_thread;
+use crate::pg::config;
 use crate::pg::process::worker::RELOADED;
 use crate::{settings, shared};
 
@@ -27,8 +29,6 @@ struct Watcher {
     transport: Transport,
     /// A replica's connections, and the version that its files have. `None` after a failure.
     current: Option<(VolumeValues, ValueVersion)>,
-    /// The names in the last warning.
-    differences: String,
 }
 
 /// Runs on the link worker's main thread until the process ends.
@@ -41,7 +41,6 @@ pub async fn watch(epochs: Receiver<Arc<Attachment>>, transport: Transport) {
         epochs,
         transport,
         current: None,
-        differences: String::new(),
     };
     let (mut is_reloaded, mut failures) = (false, 0_u32);
     loop {
@@ -104,7 +103,7 @@ impl Watcher {
             drop(sender.send((exchange.write(), exchange)))
         })?;
         let (written, exchange) = receiver.await?;
-        self.show_differences(&exchange.state);
+        show_differences(&exchange.state);
         written.reload()?;
         *is_reloaded = false;
         contacted?;
@@ -113,16 +112,33 @@ impl Watcher {
         }
         Ok(())
     }
+}
 
-    fn show_differences(&mut self, state: &ConfigurationState) {
-        let mut differences = state.differences();
-        differences.retain(|difference| difference.is_significant() || difference.local.is_none());
-        let names = Vec::from_iter(differences.into_iter().map(|difference| difference.name)).join(", ");
-        if names != self.differences && !names.is_empty() {
-            pgrx::warning!(
-                "pg_quorum: this server differs from its volume in {names}; see the view quorum.setting_differences"
-            );
-        }
-        self.differences = names;
+thread_local! {
+    static DIFFERENCES: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// Returns the names of the differences from the volume that matter, if this is the link worker and it has compared them.
+pub fn differences() -> Option<String> {
+    DIFFERENCES.with_borrow(Clone::clone)
+}
+
+fn show_differences(state: &ConfigurationState) {
+    let all = state.differences().into_iter();
+    let relevant = all.filter(|difference| difference.is_significant() || difference.local.is_none());
+    let mut names = Vec::from_iter(relevant.map(|difference| difference.name));
+    if state
+        .inherited()
+        .get(PRELOAD)
+        .is_some_and(|list| *list != config::get(PRELOAD))
+    {
+        names.push(format!("{PRELOAD} (until its restart)"));
+    }
+    let names = names.join(", ");
+    let before = DIFFERENCES.replace(state.of_volume.as_ref().map(|_| names.clone()));
+    if before.as_ref() != Some(&names) && !names.is_empty() {
+        pgrx::warning!(
+            "pg_quorum: this server differs from its volume in {names}; see the view quorum.setting_differences"
+        );
     }
 }

@@ -40,6 +40,7 @@ impl From<ServerDetails> for v1::ServerDetails {
             is_compared: details.is_compared,
             obstacles: details.obstacles,
             warnings: details.warnings,
+            setting_differences: details.setting_differences,
         }
     }
 }
@@ -66,6 +67,7 @@ impl TryFrom<v1::ServerDetails> for ServerDetails {
             is_compared: wire.is_compared,
             obstacles: wire.obstacles,
             warnings: wire.warnings,
+            setting_differences: wire.setting_differences,
         };
         Ok(details.bounded())
     }

@@ -50,7 +50,6 @@ struct Reading {
     /// The SCL that each peer reported last.
     peers: Vec<(NodeName, Lsn)>,
     replicas: Vec<ServerReport>,
-    has_writer: bool,
 }
 
 /// Name, help, value.
@@ -287,24 +286,6 @@ const PEER_GAUGES: [PeerFigure; 3] = [
     ),
 ];
 
-const SUCCESSION_GAUGES: [Figure; 2] = [
-    (
-        "writer_alive",
-        "1 if the volume's writer has announced itself in the last two seconds",
-        |it| it.has_writer.into(),
-    ),
-    (
-        "fit_successors",
-        "Replicas that are known to be fit, and take over without an order",
-        |it| {
-            it.replicas
-                .iter()
-                .filter(|replica| replica.is_fit_successor())
-                .count() as u64
-        },
-    ),
-];
-
 const REPLICA_GAUGES: [ReplicaFigure; 5] = [
     (
         "replica_read_point_lsn",
@@ -337,7 +318,7 @@ impl Collector for Nodes {
         super::health::encode(&mut encoder, &self.0)?;
         let listed = self.0.iter().flat_map(|node| node.segments.list());
         let readings: Vec<Reading> = listed.filter_map(read).collect();
-        for (name, help, value) in GAUGES.into_iter().chain(SUCCESSION_GAUGES) {
+        for (name, help, value) in GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for reading in &readings {
                 ConstGauge::new(value(reading)).encode(family.encode_family(&reading.labels)?)?;
@@ -366,6 +347,7 @@ impl Collector for Nodes {
             }
         }
         super::archive::encode(&mut encoder, readings.iter().map(|it| (&*it.open, &it.labels)))?;
+        super::readiness::encode(&mut encoder, readings.iter().map(|it| (&*it.open, &it.labels)))?;
         encode_replicas(&mut encoder, &readings)
     }
 }
@@ -425,10 +407,6 @@ fn read(listed: ListedSegment) -> Option<Reading> {
     let peers = open.segment.peers();
     let derived = open.derived.stats();
     let servers = open.segment.outlook().servers.into_iter();
-    let has_writer = servers
-        .as_slice()
-        .iter()
-        .any(|listing| !listing.report.is_replica());
     let replicas = servers
         .map(|listing| listing.report)
         .filter(ServerReport::is_replica);
@@ -442,7 +420,6 @@ fn read(listed: ListedSegment) -> Option<Reading> {
         is_active: machine.state() == SegmentState::Active,
         peers,
         replicas: replicas.collect(),
-        has_writer,
     }))
 }
 

@@ -9,6 +9,7 @@ mod collect;
 pub mod endpoint;
 mod health;
 pub mod latency;
+mod readiness;
 
 pub use collect::ObservedNode;
 pub use endpoint::Endpoint;

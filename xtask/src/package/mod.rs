@@ -108,6 +108,9 @@ fn client(binaries: &Binaries, scratch: &Path) -> Result<PathBuf> {
     for (shell, path) in COMPLETIONS {
         draft.write(path, capture(quorumctl().args(["completions", shell]))?)?;
     }
+    for file in fs::read_dir(workspace_root().join("packaging/monitoring"))? {
+        draft.copy_into(&file?.path(), "usr/share/pg-quorum")?;
+    }
     for document in fs::read_dir(workspace_root().join("docs"))? {
         draft.copy_into(&document?.path(), "usr/share/doc/pg-quorum-client")?;
     }

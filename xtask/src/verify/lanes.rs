@@ -24,11 +24,12 @@ const BACKGROUND_PORT_BASE: u16 = 18800;
 /// At full length, suites wait less, and have tighter time limits.
 const LANES_AT_FULL_LENGTH: usize = 2;
 /// These suites start first, so that none of them runs alone in the end.
-const LONGEST: [&str; 8] = [
+const LONGEST: [&str; 9] = [
+    "archive",
     "regress",
     "corners",
     "failovers",
-    "archive",
+    "replica_faults",
     "unit",
     "machine",
     "redo",

@@ -216,6 +216,7 @@ impl Suite {
         }
         match name {
             "archive" => setup::install_seaweedfs().map(drop),
+            "doctor" => setup::install_promtool(),
             "extensions" => setup::install_extension_packages(|_| true),
             "packages" => package::prepare_test(),
             "upgrade" => {

@@ -45,6 +45,8 @@ pub struct ServerDetails {
     pub obstacles: Vec<String>,
     /// Its other consequences.
     pub warnings: Vec<String>,
+    /// The names of the settings and rules that differ from the volume's and matter. `None` if they have not been compared.
+    pub setting_differences: Option<String>,
 }
 
 impl ServerDetails {
@@ -57,7 +59,8 @@ impl ServerDetails {
             .obstacles
             .iter_mut()
             .chain(&mut self.warnings)
-            .chain(&mut self.waiting_reason);
+            .chain(&mut self.waiting_reason)
+            .chain(&mut self.setting_differences);
         for text in texts.chain([&mut self.release]) {
             *text = text[..text.floor_char_boundary(MAX_TEXT_BYTES)].replace(char::is_control, " ");
         }

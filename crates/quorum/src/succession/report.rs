@@ -94,6 +94,10 @@ impl ServerReport {
         Some(&self.details.as_ref()?.release)
     }
 
+    pub fn setting_differences(&self) -> Option<&str> {
+        self.details.as_ref()?.setting_differences.as_deref()
+    }
+
     pub fn waiting_reason(&self) -> Option<&str> {
         self.details.as_ref()?.waiting_reason.as_deref()
     }

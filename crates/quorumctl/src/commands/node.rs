@@ -79,7 +79,7 @@ async fn status(invocation: &Invocation<'_>) -> Result<bool> {
 }
 
 /// Asks only a node that has answered before.
-async fn health(report: &NodeReport, transport: &Transport) -> Option<NodeHealth> {
+pub(super) async fn health(report: &NodeReport, transport: &Transport) -> Option<NodeHealth> {
     report.status()?;
     NodeAdmin::new(&report.address, transport)
         .ok()?

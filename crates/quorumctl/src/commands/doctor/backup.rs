@@ -1,0 +1,94 @@
+//! The check of a volume's archive. The nodes look at it only when they upload, so their reports are compared with a listing.
+
+use std::time::Duration;
+
+use archive::{Archive, ArchiveError, Location, Timestamp};
+use client::{ArchiveWatch, LocatedVolume};
+use types::{ArchiveReport, VolumeId};
+
+use super::DoctorCommand;
+use super::finding::{Check, Finding};
+use crate::commands::archive::health::archive_health;
+
+const LISTING_TIMEOUT: Duration = Duration::from_secs(30);
+const GIVE_ACCESS: &str = "run this command where the archive can be read, with --archive-credentials and --archive-key as the nodes have them";
+const FIND_IT: &str = "check the mount here and on the nodes, and run quorumctl archive verify; if it is lost, quorumctl archive init";
+
+pub async fn examine(located: &LocatedVolume, command: &DoctorCommand) -> Finding {
+    let health = archive_health(located);
+    if let Some((problem, remedy)) = health.problem.zip(health.remedy) {
+        return match health.is_configured {
+            Some(_) => Finding::problem(Check::Archive, problem, remedy),
+            None => Finding::unknown(Check::Archive, problem, remedy),
+        };
+    }
+    let Some(report) = ArchiveWatch::combine(located.members().map(|(_, status)| status)) else {
+        return Finding::ok(
+            Check::Archive,
+            "none, as the volume was created with --no-archive",
+        );
+    };
+    if located.members().all(|(_, status)| status.base.is_none()) {
+        return Finding::ok(Check::Archive, "the volume has no content yet");
+    }
+    let unknown = |why: String| {
+        Finding::unknown(
+            Check::Archive,
+            format!("the nodes report no problem, but {why}"),
+            GIVE_ACCESS,
+        )
+    };
+    match tokio::time::timeout(LISTING_TIMEOUT, list(located.volume, &report, command)).await {
+        Ok(Ok(finding)) => finding,
+        Ok(Err(
+            error @ (ArchiveError::NoVolume(_) | ArchiveError::Missing(_) | ArchiveError::Damaged { .. }),
+        )) => Finding::problem(Check::Archive, error, FIND_IT),
+        Ok(Err(error)) => unknown(format!("the archive cannot be read from here: {error}")),
+        Err(_) => unknown(format!("{} does not answer", report.url)),
+    }
+}
+
+async fn list(
+    volume: VolumeId,
+    report: &ArchiveReport,
+    command: &DoctorCommand,
+) -> Result<Finding, ArchiveError> {
+    let location: Location = report
+        .url
+        .parse()
+        .map_err(|why: &str| ArchiveError::Settings(why.to_owned()))?;
+    // The URL does not name the store's endpoint, so the provider's default may be the wrong place to ask.
+    if matches!(location, Location::Bucket(_)) && command.archive_credentials.is_none() {
+        return Err(ArchiveError::Settings(
+            "a bucket needs --archive-credentials".to_owned(),
+        ));
+    }
+    let store = Archive::at(
+        &location,
+        command.archive_credentials.as_deref(),
+        command.archive_key.as_deref(),
+    )?;
+    let archive = store.open(volume).await?;
+    let listed = archive.summarize(&archive.inventory().await?).await?;
+    let lack = if !archive.may_be(&report.summary) {
+        "is not the archive that the nodes have written"
+    } else if listed.archived_lsn < report.summary.archived_lsn || listed.gaps > 0 {
+        "lacks WAL that the nodes have archived"
+    } else if listed.snapshot_lsn.is_none() {
+        "has no whole snapshot"
+    } else {
+        let verified = match listed.verified_at_us {
+            Some(time) => format!("last verified {}", Timestamp(time)),
+            None => "content never verified".to_owned(),
+        };
+        return Ok(Finding::ok(
+            Check::Archive,
+            format!("complete, {} s behind; {verified}", report.lag.as_secs()),
+        ));
+    };
+    Ok(Finding::problem(
+        Check::Archive,
+        format!("{} {lack}", report.url),
+        FIND_IT,
+    ))
+}

@@ -1,0 +1,180 @@
+//! The checks of one volume.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use client::{ClientConfig, Copies, LocatedVolume, ServerList, locate_volume, observe_volume};
+use quorum::QuorumSet;
+use quorum::succession::{Readiness, ServerReport};
+
+use super::finding::{Check, Finding};
+use super::{DoctorCommand, backup};
+use crate::output::bytes;
+
+/// How much durable log a member may lack under load.
+const MAX_LAG_BYTES: u64 = 64 << 20;
+const START_NODES: &str = "start the volume's nodes";
+
+#[derive(Default)]
+pub struct Examined {
+    pub findings: Vec<Finding>,
+    pub servers: Vec<ServerReport>,
+}
+
+pub async fn examine(config: &ClientConfig, command: &DoctorCommand) -> Examined {
+    let (mut examined, located) = (Examined::default(), locate_volume(config).await);
+    match &located {
+        Ok(located) => examined = examine_located(config, located, command).await,
+        Err(error) => examined
+            .findings
+            .extend(Check::OF_A_VOLUME.map(|check| Finding::unknown(check, error, START_NODES))),
+    }
+    for finding in &mut examined.findings {
+        finding.volume = config.volume;
+        finding.volume_name = located.as_ref().ok().and_then(LocatedVolume::name).cloned();
+    }
+    examined
+}
+
+async fn examine_located(
+    config: &ClientConfig,
+    located: &LocatedVolume,
+    command: &DoctorCommand,
+) -> Examined {
+    let mut findings = copies(located);
+    if !command.ignore.contains(&Check::Archive) {
+        findings.push(backup::examine(located, command).await);
+    }
+    let servers = list_servers(config, located).await;
+    let unknown = |message, remedy| {
+        [Check::Successor, Check::Settings].map(|check| Finding::unknown(check, message, remedy))
+    };
+    match servers.as_deref() {
+        Err(_) => findings.extend(unknown("too few nodes answer to list the servers", START_NODES)),
+        Ok([]) => findings.extend(unknown(
+            "no server is running",
+            "start the writer; if it is stopped on purpose, choose another volume with --volume",
+        )),
+        Ok(servers) => findings.extend([successor(servers), settings(servers)].concat()),
+    }
+    Examined {
+        findings,
+        servers: servers.unwrap_or_default(),
+    }
+}
+
+async fn list_servers(config: &ClientConfig, located: &LocatedVolume) -> Result<Vec<ServerReport>> {
+    if located.members().all(|(_, status)| status.base.is_none()) {
+        return Ok(Vec::new());
+    }
+    Ok(ServerList::new(observe_volume(config).await?, &config.transport)?
+        .servers()
+        .await?)
+}
+
+fn copies(located: &LocatedVolume) -> Vec<Finding> {
+    let problem = |message: String, remedy| Finding::problem(Check::Copies, message, remedy);
+    let mut found = Vec::new();
+    let counts = Copies::of(&located.reports).into_iter();
+    for copies in counts.filter(|copies| copies.volume == located.volume && !copies.are_complete()) {
+        let remedy = match copies.complete {
+            4.. => {
+                "start those nodes, or add spare ones to pg_quorum.nodes; without a writer, run quorumctl heal"
+            }
+            3 => "start one of those nodes; if all three are lost for good, run quorumctl volume rebuild",
+            _ => "start those nodes; if they are lost for good, run quorumctl volume restore",
+        };
+        let missing = Vec::from_iter(copies.missing.iter().map(ToString::to_string)).join(", ");
+        found.push(problem(
+            format!(
+                "{} of 6 copies; missing or incomplete: {missing}",
+                copies.complete
+            ),
+            remedy,
+        ));
+    }
+    let members = &located.membership.members;
+    for zone in QuorumSet::of(&located.membership).indispensable_zones(members.iter()) {
+        found.push(problem(
+            format!("the loss of zone {zone} would stop commits"),
+            "move a member to another zone: quorumctl node replace NODE --with ADDRESS",
+        ));
+    }
+    let vdl = located
+        .members()
+        .map(|(_, status)| status.vdl)
+        .max()
+        .unwrap_or_default();
+    for (_, status) in located.members() {
+        let (node, lag) = (&status.node, vdl.bytes_since(status.scl));
+        if !status.message.is_empty() {
+            found.push(problem(
+                format!("{node}: {}", status.message),
+                "see that node's log; quorumctl node replace moves its copy",
+            ));
+        } else if lag > MAX_LAG_BYTES {
+            found.push(problem(
+                format!("{node} lacks {} of log", bytes(lag)),
+                "wait until it has caught up; check its disk and network",
+            ));
+        }
+    }
+    let zones = BTreeSet::from_iter(members.iter().map(|member| &member.az)).len();
+    Finding::ok(Check::Copies, format!("6 copies in {zones} zones")).unless(found)
+}
+
+fn successor(servers: &[ServerReport]) -> Vec<Finding> {
+    const REMEDY: &str = "do as the message says; quorumctl failover --check tests it";
+    if servers.iter().all(ServerReport::is_replica) {
+        let remedy = "start it, or promote a replica: quorumctl failover --to NAME";
+        return vec![Finding::problem(Check::Successor, "no writer is running", remedy)];
+    }
+    let readiness = Readiness::of(servers);
+    let reasons = readiness.reasons.iter();
+    let mut found = match readiness.fit {
+        Some(true) => Vec::new(),
+        Some(false) => reasons
+            .map(|reason| Finding::problem(Check::Successor, reason, REMEDY))
+            .collect(),
+        None => reasons
+            .map(|reason| Finding::unknown(Check::Successor, reason, REMEDY))
+            .collect(),
+    };
+    for server in servers {
+        found.extend(server.waiting_reason().map(|reason| {
+            let remedy = "check its primary_conninfo, and the writer's pg_hba.conf";
+            Finding::problem(
+                Check::Successor,
+                format!("{} gets no log: {reason}", server.name),
+                remedy,
+            )
+        }));
+    }
+    let notes = [
+        vec![format!("{} can take over", readiness.successors.join(", "))],
+        readiness.warnings,
+    ];
+    Finding::ok(Check::Successor, notes.concat().join("; ")).unless(found)
+}
+
+fn settings(servers: &[ServerReport]) -> Vec<Finding> {
+    let finding = |server: &ServerReport| match server.setting_differences() {
+        Some("") => None,
+        Some(names) => Some(Finding::problem(
+            Check::Settings,
+            format!("{} differs from the volume in {names}", server.name),
+            "see quorum.setting_differences on that server; remove its own value, or set it on the writer",
+        )),
+        None => Some(Finding::unknown(
+            Check::Settings,
+            format!("{} has not been compared with the volume", server.name),
+            "upgrade all servers and nodes to 0.2.0, and leave pg_quorum.volume_settings on",
+        )),
+    };
+    let found = servers.iter().filter_map(finding).collect();
+    Finding::ok(
+        Check::Settings,
+        "no server differs in a way that changes answers or access",
+    )
+    .unless(found)
+}
