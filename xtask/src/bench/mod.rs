@@ -159,7 +159,7 @@ type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 const QUICK: Range<usize> = 1..4;
 const USUAL: Range<usize> = 0..9;
 
-const BENCHMARKS: [(&str, Benchmark); 40] = [
+const BENCHMARKS: [(&str, Benchmark); 41] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
