@@ -198,6 +198,17 @@ fn changes_follow_the_writer_and_a_servers_own_settings_win() {
     wait_for_value(&first, "SHOW lock_timeout", "1h");
     assert!(!quorumctl(&cluster, "--json volume settings").contains("nonsense"));
 
+    let settings = fs::read_to_string(second.pgdata.join("postgresql.conf")).unwrap();
+    fs::write(
+        second.pgdata.join("postgresql.conf"),
+        settings.replace("lock_timeout", "lock_timeot"),
+    )
+    .unwrap();
+    prepend(&second, "pg_ident.conf", "staff root postgres");
+    wait_for_value(&first, "SELECT map_name FROM pg_ident_file_mappings", "staff");
+    assert!(quorumctl(&cluster, "volume settings").contains("lock_timeout = '1h'"));
+    fs::write(second.pgdata.join("postgresql.conf"), settings).unwrap();
+
     // Access rules that were edited on a replica are its own.
     prepend(&first, "pg_hba.conf", "host mine all all reject");
     second.trust_loopback().unwrap();

@@ -229,6 +229,10 @@ fn a_stopped_volume_with_a_tablespace_and_another_superuser_is_upgraded_to_18() 
         start_from_the_nodes(&cluster, new);
         assert_eq!(value(new, CHECKSUM), expected);
         assert_eq!(value(new, "SELECT nextval('t_id_seq') > 5000"), "t");
+        assert_eq!(
+            value(new, "SHOW default_text_search_config"),
+            "pg_catalog.english"
+        );
         check_amcheck(new);
     }
 }

@@ -36,6 +36,7 @@ pub fn own_details() -> ServerDetails {
             logical_slots: slots::persistent().filter(|slot| slot.is_logical).count() as u32,
             has_logical_wal: config::get("wal_level") == "logical",
             can_follow: settings::can_follow(),
+            has_ssl: config::get("ssl") == "on",
             is_read_only: config::get("default_transaction_read_only") == "on",
         },
         setting_differences: crate::configuration::differences(),

@@ -33,7 +33,7 @@ fn publish(name: Option<&str>) -> Result<()> {
         std::thread::sleep(LOCK_POLL);
     };
     local_files::read_overrides(&mut exchange.state.local);
-    exchange.state.note_alter_system(name);
+    exchange.state.altered.insert(name.map(str::to_owned));
     let attachment = nodes::current_attachment()?;
     let (mut exchange, contacted) = nodes::block_on(async move |transport| {
         let contacted = match nodes::connect(&attachment, &transport) {

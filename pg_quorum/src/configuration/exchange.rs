@@ -97,6 +97,7 @@ impl Exchange {
         let proposal = self.state.proposal();
         let is_saved = loaded.version != ValueVersion::NONE
             && loaded.version >= known
+            && self.state.altered.is_empty()
             && self.state.of_volume.as_ref() == Some(&proposal);
         if role == Role::Writer && !is_saved {
             let (version, content) = (nodes::next_version(attachment), serde_json::to_vec(&proposal)?);
@@ -110,7 +111,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Finds the volume's parameters that this server cannot use.
+    /// Finds the volume's parameters and rules that this server cannot use.
     pub fn check(&mut self) {
         let (local, of_volume) = (self.state.local.effective(), self.state.proposal().effective());
         let foreign = of_volume
@@ -119,6 +120,22 @@ impl Exchange {
         let problems = foreign
             .filter_map(|(name, value)| local_files::find_problem(&name, &value).map(|why| (name, why)));
         self.state.unusable = problems.collect();
+        for (file, access) in self.state.proposal().access {
+            let is_new = self
+                .before
+                .of_volume
+                .as_ref()
+                .is_some_and(|old| old.access.get(&file) != Some(&access));
+            let is_refused = || match is_new {
+                true => local_files::is_refused(&file, &access),
+                false => self.before.unusable.contains_key(&file),
+            };
+            if self.state.local.access.get(&file) != Some(&access) && is_refused() {
+                self.state
+                    .unusable
+                    .insert(file, "the volume's rules are not valid on this server".to_owned());
+            }
+        }
     }
 
     /// Returns the file with which the server's configuration begins.

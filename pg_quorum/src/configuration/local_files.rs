@@ -26,8 +26,8 @@ pub fn files() -> ConfigurationFiles {
 
 /// Reads all files. A file or a value that PostgreSQL refuses keeps its former content, as in a reload.
 pub fn read(local: &mut Configuration) {
-    if let Some(mut entries) = config_files::parse(Path::new(&config::get("config_file"))) {
-        entries.extend_from_slice(&COMMAND_LINE);
+    local.command_line = shareable(COMMAND_LINE.clone(), &local.command_line);
+    if let Some(entries) = config_files::parse(Path::new(&config::get("config_file"))) {
         local.parameters = shareable(entries, &local.parameters);
         // Every server needs this much, so it is not a choice against the volume's other libraries.
         local
@@ -83,6 +83,18 @@ fn read_access(file: &str, path: &Path, before: Option<&AccessRules>) -> Option<
     })
 }
 
+/// Whether this server is known to refuse these rules, for example because it was built without their method.
+pub fn is_refused(file: &str, access: &AccessRules) -> bool {
+    let path = config::data_directory()
+        .join(pgdata::OWN_DIRECTORY)
+        .join("rules.new");
+    let is_refused = pgdata::write_atomically(&path, access.text.as_bytes()).is_ok()
+        && read_access(file, &path, None).is_none();
+    // The next check replaces a file that stays.
+    let _ = std::fs::remove_file(path);
+    is_refused
+}
+
 fn may_name_a_file(line: &str) -> bool {
     let line = line.trim_start();
     let mut words = line.split([' ', '\t', ',']);
@@ -99,6 +111,7 @@ pub fn find_problem(name: &str, value: &str) -> Option<String> {
     }
     let is_refused = settings::is_held(name)
         || settings::would_be_refused(name, value).is_some()
+        || (name == PRELOAD && !libraries(value).any(is_own_library))
         || value.contains(char::REPLACEMENT_CHARACTER)
         || !config_files::is_valid(name, value);
     is_refused.then(|| "the parameter or its value is not valid on this server".to_owned())

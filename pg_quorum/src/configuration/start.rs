@@ -81,9 +81,10 @@ fn apply() -> Result<Parameters> {
         }
     };
     let local = exchange.state.local.effective();
+    // PostgreSQL is already loading the libraries of the old copy.
     let updated_copies = local
         .iter()
-        .filter(|(name, value)| loaded.get(*name) != Some(value));
+        .filter(|(name, value)| *name != PRELOAD && loaded.get(*name) != Some(value));
     for (name, value) in inherited.iter().chain(updated_copies) {
         config_files::set_at_start(name, value);
     }

@@ -2,11 +2,11 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Result;
 use client::{Attachment, Transport, VolumeValues};
-use pgdata::configuration::{ConfigurationState, PRELOAD};
+use pgdata::configuration::{ConfigurationState, PRELOAD, Parameters};
 use quorum::values::{ValueName, ValueVersion};
 use tokio::sync::watch::Receiver;
 
@@ -18,17 +18,26 @@ use crate::pg::config;
 use crate::pg::process::worker::RELOADED;
 use crate::{settings, shared};
 
-/// How often a replica asks for a newer version, and how soon to repeat an exchange that has failed.
+/// How often to look for a change, and how soon to repeat an exchange that has failed.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often the writer asks. It can only find a save that seemed to fail.
+/// How often the writer asks the nodes. It can only find a save of an earlier writer that seemed to fail.
 const WRITER_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The outcome of the last exchange, for finding out whether another one is due.
+enum Current {
+    /// With the time of the state's file, which a session's `ALTER SYSTEM` changes.
+    Writer(Instant, Option<SystemTime>),
+    Replica(Box<VolumeValues>, ValueVersion),
+}
 
 struct Watcher {
     role: Role,
     epochs: Receiver<Arc<Attachment>>,
     transport: Transport,
-    /// A replica's connections, and the version that its files have. `None` after a failure.
-    current: Option<(VolumeValues, ValueVersion)>,
+    /// `None` after a failure.
+    current: Option<Current>,
+    /// The values of `ALTER SYSTEM` as of the last reload.
+    reloaded_overrides: Option<Parameters>,
 }
 
 /// Runs on the link worker's main thread until the process ends.
@@ -41,6 +50,7 @@ pub async fn watch(epochs: Receiver<Arc<Attachment>>, transport: Transport) {
         epochs,
         transport,
         current: None,
+        reloaded_overrides: None,
     };
     let (mut is_reloaded, mut failures) = (false, 0_u32);
     loop {
@@ -57,24 +67,24 @@ pub async fn watch(epochs: Receiver<Arc<Attachment>>, transport: Transport) {
                 }
             }
         }
-        let pause = match (watcher.role, failures) {
-            (Role::Writer, 0) => WRITER_INTERVAL,
-            _ => INTERVAL * failures.clamp(1, 10),
-        };
+        let pause = INTERVAL * failures.clamp(1, 10);
         is_reloaded |= tokio::time::timeout(pause, RELOADED.notified()).await.is_ok();
     }
 }
 
 impl Watcher {
     async fn is_current(&self) -> bool {
-        let Some((values, known)) = &self.current else {
-            return false;
-        };
-        !self.epochs.has_changed().unwrap_or(false)
-            && values
-                .load(ValueName::Configuration, *known)
-                .await
-                .is_ok_and(|saved| saved.version <= *known)
+        match &self.current {
+            None => false,
+            Some(Current::Writer(at, saved)) => at.elapsed() < WRITER_INTERVAL && *saved == saved_at(),
+            Some(Current::Replica(values, known)) => {
+                !self.epochs.has_changed().unwrap_or(false)
+                    && values
+                        .load(ValueName::Configuration, *known)
+                        .await
+                        .is_ok_and(|saved| saved.version <= *known)
+            }
+        }
     }
 
     /// Clears `is_reloaded` once the content of the local files is noted.
@@ -103,15 +113,24 @@ impl Watcher {
             drop(sender.send((exchange.write(), exchange)))
         })?;
         let (written, exchange) = receiver.await?;
-        show_differences(&exchange.state);
+        let overrides = exchange.state.proposal().overrides;
+        self.reloaded_overrides
+            .take_if(|_| *is_reloaded || self.role == Role::Replica);
+        let awaits_reload = *self.reloaded_overrides.get_or_insert_with(|| overrides.clone()) != overrides;
+        show_differences(&exchange.state, awaits_reload);
         written.reload()?;
         *is_reloaded = false;
         contacted?;
-        if self.role == Role::Replica {
-            self.current = Some((values, exchange.known_version(attachment.volume)));
-        }
+        self.current = Some(match self.role {
+            Role::Writer => Current::Writer(Instant::now(), saved_at()),
+            Role::Replica => Current::Replica(Box::new(values), exchange.known_version(attachment.volume)),
+        });
         Ok(())
     }
+}
+
+fn saved_at() -> Option<SystemTime> {
+    ConfigurationState::saved_at(&config::data_directory())
 }
 
 thread_local! {
@@ -123,15 +142,19 @@ pub fn differences() -> Option<String> {
     DIFFERENCES.with_borrow(Clone::clone)
 }
 
-fn show_differences(state: &ConfigurationState) {
+fn show_differences(state: &ConfigurationState, awaits_reload: bool) {
     let all = state.differences().into_iter();
     let relevant = all.filter(|difference| difference.is_significant() || difference.local.is_none());
     let mut names = Vec::from_iter(relevant.map(|difference| difference.name));
-    if state
-        .inherited()
-        .get(PRELOAD)
-        .is_some_and(|list| *list != config::get(PRELOAD))
-    {
+    if awaits_reload {
+        names.push("ALTER SYSTEM (until its reload)".to_owned());
+    }
+    let libraries = state
+        .local
+        .effective()
+        .remove(PRELOAD)
+        .or_else(|| state.inherited().remove(PRELOAD));
+    if libraries.is_some_and(|list| list != config::get(PRELOAD)) {
         names.push(format!("{PRELOAD} (until its restart)"));
     }
     let names = names.join(", ");

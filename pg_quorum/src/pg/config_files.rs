@@ -26,8 +26,20 @@ pub(super) fn in_own_context<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Returns the entries of a file and of those that it includes, with names in lower case. Returns `None` after a syntax error.
+/// Returns the entries of a file and of those that it includes, with names in lower case. Returns `None` after a syntax error or an
+/// unknown name, with which a reload applies nothing (`ProcessConfigFileInternal`, guc-file.l 15.20).
 pub fn parse(path: &Path) -> Option<Vec<(String, String)>> {
+    // SAFETY: the records of parameters, whose names are C strings.
+    let name_of = |record: *mut pg_sys::config_generic| unsafe { text((*record).name) }.to_ascii_lowercase();
+    let known = in_own_context(|| Vec::from_iter(version::parameters().into_iter().map(name_of)));
+    // A former name, such as `sort_mem`, has no record.
+    let is_known = |(name, value): &(String, String)| {
+        name.contains('.') || known.contains(name) || is_valid(name, value)
+    };
+    entries(path).filter(|entries| entries.iter().all(is_known))
+}
+
+fn entries(path: &Path) -> Option<Vec<(String, String)>> {
     let path = CString::new(path.as_os_str().as_bytes()).ok()?;
     // SAFETY: a C string, and a list that lives as long as the context.
     in_own_context(|| unsafe {

@@ -35,6 +35,7 @@ impl From<ServerDetails> for v1::ServerDetails {
             has_logical_wal: details.setup.has_logical_wal,
             can_follow: details.setup.can_follow,
             is_read_only: details.setup.is_read_only,
+            has_ssl: details.setup.has_ssl,
             release: details.release,
             waiting_reason: details.waiting_reason,
             is_compared: details.is_compared,
@@ -59,6 +60,7 @@ impl TryFrom<v1::ServerDetails> for ServerDetails {
             has_logical_wal: wire.has_logical_wal,
             can_follow: wire.can_follow,
             is_read_only: wire.is_read_only,
+            has_ssl: wire.has_ssl,
         };
         let details = ServerDetails {
             setup,

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Configuration, ConfigurationState, line};
+use super::{Configuration, ConfigurationState, PRELOAD, line};
 use crate::{PgdataError, write_durably};
 
 /// The places of a server's files.
@@ -29,6 +29,7 @@ impl ConfigurationState {
         for (file, path) in &files.access {
             if let (Some(old), Some(new)) = (before.access.get(*file), now.access.get(*file))
                 && old != new
+                && !self.unusable.contains_key(*file)
                 && fs::read(path).is_ok_and(|text| text == old.text.as_bytes())
             {
                 rewrite(path, new.text.as_bytes())?;
@@ -40,6 +41,9 @@ impl ConfigurationState {
             if new != Some(old) && local.overrides.get(name) == Some(old) {
                 // An invalid value in that file would keep the server from starting.
                 let new = new.filter(|_| !self.unusable.contains_key(name));
+                if new.is_none() && name == PRELOAD && !local.parameters.contains_key(PRELOAD) {
+                    continue; // nothing else may load this extension
+                }
                 replace_override(&files.auto_conf, name, new)?;
                 self.edit_local(|local| {
                     local.overrides.remove(name);

@@ -1,6 +1,6 @@
 //! `pg_quorum/configuration.json`: the volume's configuration and the server's own, as this directory has last seen them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use quorum::values::ValueVersion;
@@ -54,7 +54,10 @@ pub struct ConfigurationState {
     pub local: Configuration,
     /// The same when nothing was left to publish. `None` in a directory of an earlier release.
     pub settled: Option<Configuration>,
-    /// The volume's parameters that this server cannot use, with the reasons.
+    /// The parameters of `ALTER SYSTEM` commands since then, which count even if they have left the local file as it was. `None`
+    /// stands for all.
+    pub altered: BTreeSet<Option<String>>,
+    /// The volume's parameters and rules that this server cannot use, with the reasons.
     pub unusable: BTreeMap<String, String>,
     /// The inherited parameters of the last start that has created its shared memory.
     pub started: Option<Parameters>,
@@ -83,6 +86,11 @@ fn path(pgdata: &Path) -> PathBuf {
 }
 
 impl ConfigurationState {
+    /// Returns when the state was last saved.
+    pub fn saved_at(pgdata: &Path) -> Option<std::time::SystemTime> {
+        path(pgdata).metadata().ok()?.modified().ok()
+    }
+
     /// Loads the state. A damaged file counts as none, with which all of the server's files are its own.
     ///
     /// # Errors
@@ -111,23 +119,23 @@ impl ConfigurationState {
             return self.local.clone();
         };
         proposal.merge(self.settled.as_ref().unwrap_or(&self.local), &self.local);
+        let is_altered =
+            |name: &String| self.altered.contains(&None) || self.altered.contains(&Some(name.clone()));
+        proposal.overrides.retain(|name, _| !is_altered(name));
+        proposal.overrides.extend(
+            self.local
+                .overrides
+                .clone()
+                .into_iter()
+                .filter(|(name, _)| is_altered(name)),
+        );
         proposal
     }
 
     /// Marks the local changes as published, or as the server's own.
     pub fn settle(&mut self) {
         self.settled = Some(self.local.clone());
-    }
-
-    /// Makes an `ALTER SYSTEM` count as a change, even if it has left the local file as it was. `None` stands for all parameters.
-    pub fn note_alter_system(&mut self, name: Option<&str>) {
-        let is_named = |other: &String| name.is_none_or(|name| name == other);
-        let settled = self.settled.get_or_insert_with(|| self.local.clone());
-        settled.overrides.retain(|other, _| !is_named(other));
-        let of_volume = self.of_volume.iter().flat_map(|volume| volume.overrides.clone());
-        settled
-            .overrides
-            .extend(of_volume.filter(|(other, _)| is_named(other)));
+        self.altered.clear();
     }
 
     /// Returns the volume's parameters that the server's own files do not set.
@@ -160,7 +168,9 @@ impl ConfigurationState {
                     "the change is not saved in the volume yet".to_owned(),
                 );
             } else if local.contains_key(name) && local.get(name) != of_volume.get(name) {
-                reasons.insert(name.clone(), "set on this server".to_owned());
+                reasons
+                    .entry(name.clone())
+                    .or_insert("set on this server".to_owned());
             }
         }
         let difference = |(name, reason): (String, String)| Difference {

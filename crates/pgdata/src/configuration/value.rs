@@ -27,10 +27,12 @@ pub struct AccessRules {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Configuration {
-    /// From `postgresql.conf`, the files that it includes, and the command line.
+    /// From `postgresql.conf` and the files that it includes.
     pub parameters: Parameters,
     /// From `ALTER SYSTEM`. They are kept apart, so that a `RESET` on any writer uncovers the former.
     pub overrides: Parameters,
+    /// From `postgres -c`, which takes precedence over both.
+    pub command_line: Parameters,
     /// By [`HBA`] and [`IDENT`].
     pub access: BTreeMap<String, AccessRules>,
     /// The keys of later releases, which are passed on.
@@ -41,7 +43,12 @@ pub struct Configuration {
 impl Configuration {
     /// Returns the values that count.
     pub fn effective(&self) -> Parameters {
-        let all = self.parameters.clone().into_iter().chain(self.overrides.clone());
+        let all = self
+            .parameters
+            .clone()
+            .into_iter()
+            .chain(self.overrides.clone())
+            .chain(self.command_line.clone());
         all.filter(|(name, _)| !is_local_parameter(name)).collect()
     }
 
@@ -57,30 +64,35 @@ impl Configuration {
 
     /// Applies the changes that a writer has made to its own files. Values that it has not changed stay its own.
     pub fn merge(&mut self, before: &Configuration, now: &Configuration) {
-        for (name, value) in &now.parameters {
-            // The writer runs with this value, whatever ALTER SYSTEM has set on an earlier one.
-            if before.parameters.get(name) != Some(value) && !now.overrides.contains_key(name) {
-                self.overrides.remove(name);
-            }
-        }
+        // The writer runs with a value that it has changed, whatever an earlier writer has set with a higher precedence.
+        let edited = changes(&before.parameters, &now.parameters);
+        let altered = changes(&before.overrides, &now.overrides);
+        self.overrides
+            .retain(|name, _| now.overrides.contains_key(name) || !edited.contains_key(name));
+        self.command_line.retain(|name, _| {
+            now.command_line.contains_key(name) || !(edited.contains_key(name) || altered.contains_key(name))
+        });
+        merge(&mut self.command_line, &before.command_line, &now.command_line);
         merge(&mut self.parameters, &before.parameters, &now.parameters);
         merge(&mut self.overrides, &before.overrides, &now.overrides);
         // Rules that cannot be read are absent, which is not a removal.
-        let changed = now
-            .access
-            .iter()
-            .filter(|(file, rules)| before.access.get(*file) != Some(rules));
-        self.access
-            .extend(changed.map(|(file, rules)| (file.clone(), rules.clone())));
+        self.access.extend(changes(&before.access, &now.access));
     }
 }
 
 fn merge(volume: &mut Parameters, before: &Parameters, now: &Parameters) {
     volume.retain(|name, value| now.contains_key(name) || before.get(name) != Some(value));
-    let changed = now
-        .iter()
-        .filter(|(name, value)| before.get(*name) != Some(value));
-    volume.extend(changed.map(|(name, value)| (name.clone(), value.clone())));
+    volume.extend(changes(before, now));
+}
+
+/// Returns the entries that are new or have another value.
+fn changes<T: Clone + PartialEq>(
+    before: &BTreeMap<String, T>,
+    now: &BTreeMap<String, T>,
+) -> BTreeMap<String, T> {
+    let mut changed = now.clone();
+    changed.retain(|name, value| before.get(name) != Some(value));
+    changed
 }
 
 /// Returns a line of a configuration file.
@@ -121,6 +133,16 @@ mod tests {
             "parameters": {"kept": "1", "uncovered": "1", "edited": "3"}, "overrides": {"new": "4"}, "later": [1]
         });
         assert_eq!(volume, of(expected));
+    }
+
+    #[test]
+    fn an_option_of_one_start_leaves_the_volumes_value_as_it_was() {
+        let original = of(json!({"parameters": {"a": "1"}, "overrides": {"a": "2"}}));
+        let (mut volume, with_option) = (original.clone(), of(json!({"command_line": {"a": "3"}})));
+        volume.merge(&Configuration::default(), &with_option);
+        assert_eq!(volume.effective()["a"], "3");
+        volume.merge(&with_option, &Configuration::default());
+        assert_eq!(volume, original);
     }
 
     #[test]

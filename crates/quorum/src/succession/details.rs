@@ -29,6 +29,7 @@ pub struct ServerSetup {
     pub can_follow: bool,
     /// `default_transaction_read_only`.
     pub is_read_only: bool,
+    pub has_ssl: bool,
 }
 
 /// The facts that servers announce from release 0.2.0 on.

@@ -138,6 +138,10 @@ impl ServerDetails {
             self.obstacles
                 .push("clients could not write: turn default_transaction_read_only off".to_owned());
         }
+        if writer.has_ssl && !own.has_ssl {
+            self.obstacles
+                .push("clients that use TLS could not connect: set ssl and its files".to_owned());
+        }
         if !writer.can_follow {
             self.warnings.push(
                 "the writer would stop instead of becoming a replica: set primary_conninfo on it".to_owned(),
@@ -232,6 +236,13 @@ mod tests {
         assert_eq!(fit("db1", "localhost"), Some(false));
         assert_eq!(fit("::1", "localhost"), Some(true));
         assert_eq!(fit("db1", "db2"), Some(true));
+    }
+
+    #[test]
+    fn a_writer_with_tls_needs_a_successor_with_tls() {
+        let mut writer = server(ServerState::Writer, "db1");
+        writer.details.as_mut().unwrap().setup.has_ssl = true;
+        assert!(replica_of(&writer, "db2").obstacles()[0].contains("ssl"));
     }
 
     #[test]

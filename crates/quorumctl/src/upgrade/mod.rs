@@ -19,9 +19,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use client::{ClientConfig, create_drill_volume, create_volume, delete_volume};
+use client::{ClientConfig, VolumeValues, create_drill_volume, create_volume, delete_volume, observe_volume};
 use pgdata::{AuthMethod, Inheritance, NewDirectory};
 use quorum::segment::ANY_CLUSTER;
+use quorum::values::{SavedValue, ValueName, ValueVersion};
 use token::TokenFile;
 use types::{Lsn, VolumeName};
 
@@ -37,7 +38,7 @@ pub struct Upgrade {
     pub new_programs: Programs,
     /// The new server's directory. It names the new volume and its token, but has the facts and limits of the old one.
     pub directory: NewDirectory,
-    /// The old volume's configuration. The new server publishes it at its first start after the import.
+    /// The old volume's configuration.
     pub inheritance: Option<Inheritance>,
     pub name: Option<VolumeName>,
     pub tablespaces: Option<PathBuf>,
@@ -144,12 +145,34 @@ impl Upgrade {
         self.pg_upgrade(workspace)?;
         let importing = step("importing the new volume");
         self.import(workspace)?;
+        self.save_configuration()
+            .await
+            .context("could not save the settings in the new volume")?;
         Ok(Effort {
             bytes,
             export: upgrading - exporting,
             pg_upgrade: importing - upgrading,
             import: importing.elapsed(),
         })
+    }
+
+    /// Saves under the epoch of the import. Its server has run without the configuration, and so without the jobs of extensions.
+    async fn save_configuration(&self) -> Result<()> {
+        let Some(inheritance) = &self.inheritance else {
+            return Ok(());
+        };
+        let config = self.new_config();
+        let volume = observe_volume(&config).await?;
+        let saved = SavedValue {
+            version: ValueVersion {
+                epoch: volume.epoch.number,
+                number: 1,
+            },
+            content: serde_json::to_vec(&inheritance.configuration)?,
+        };
+        Ok(VolumeValues::connect(&volume, &config.transport)?
+            .save(ValueName::Configuration, saved)
+            .await?)
     }
 
     /// Returns the size of the export.
