@@ -69,6 +69,9 @@ fn renew(
         .enable_all()
         .build()?;
     let progress = |text: &str| eprintln!("pg_quorum: {text}");
+    if let Err(error) = note_attempt(pgdata) {
+        eprintln!("pg_quorum: a start after a reboot may need quorumctl failover --force: {error:#}");
+    }
     let renewed = match runtime.block_on(renew_volume(current, transport, &progress)) {
         Ok(renewed) => renewed,
         Err(fenced) => {
@@ -86,11 +89,21 @@ fn renew(
     Ok(())
 }
 
+/// Lets a start in another boot recognize the later epoch as its own, even if that is never noted.
+fn note_attempt(pgdata: &Path) -> anyhow::Result<()> {
+    if let Some(mut identity) = ComputeIdentity::load(pgdata)? {
+        identity.unfinished_attaches = vec![identity.compute];
+        identity.save(pgdata)?;
+    }
+    Ok(())
+}
+
 /// Notes the epoch, so that the next start finds that no other compute has held the volume since. Without this it can
 /// keep less.
 fn note_held(pgdata: &Path, number: u64) -> anyhow::Result<()> {
     if let Some(mut identity) = ComputeIdentity::load(pgdata)? {
         identity.last_held_epoch = number;
+        identity.unfinished_attaches.clear();
         identity.save(pgdata)?;
     }
     attach::pass_on_note(number)?;
