@@ -30,7 +30,7 @@ fn assert_refused(command: &mut Command, reason: &str) {
     assert!(said.contains(reason), "{said}");
 }
 
-/// Only one survivor has the last commits and the slot, and it is gone before the next server starts.
+/// Only one survivor has the last commits, the slot and the setting, and it is gone before the next server starts.
 #[test]
 fn a_rebuild_has_the_last_commit_after_the_loss_of_the_writer_a_zone_and_one_more_node() {
     for zone in 0..if is_share() { 1 } else { 3 } {
@@ -42,6 +42,7 @@ fn a_rebuild_has_the_last_commit_after_the_loss_of_the_writer_a_zone_and_one_mor
             &mut client,
             "SELECT pg_create_physical_replication_slot('kept', true)",
         );
+        sql::execute(&mut client, "ALTER SYSTEM SET work_mem = '9MB'");
         (1..=20).for_each(|n| sql::execute(&mut client, &format!("INSERT INTO a VALUES ({n})")));
         kill(link_worker, Signal::STOP);
         cluster.burn_compute();
@@ -57,6 +58,7 @@ fn a_rebuild_has_the_last_commit_after_the_loss_of_the_writer_a_zone_and_one_mor
         let mut client = cluster.connect();
         sql::execute(&mut client, "INSERT INTO a VALUES (21)");
         assert_eq!(sql::value(&mut client, "SELECT count(*) FROM a"), "21");
+        assert_eq!(sql::value(&mut client, "SHOW work_mem"), "9MB");
         assert_eq!(
             sql::value(&mut client, "SELECT slot_name FROM pg_replication_slots"),
             "kept"

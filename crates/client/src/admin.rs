@@ -6,7 +6,7 @@ use proto::convert::{uuid_from_wire, uuid_to_wire};
 use proto::v1;
 use quorum::RequestContext;
 use quorum::segment::CreateRequest;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 use types::{Renaming, SegmentId, VolumeId, VolumeName};
 use uuid::Uuid;
 
@@ -173,13 +173,7 @@ impl NodeAdmin {
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<Option<T>, CallError> {
         self.node.resolve().await?;
-        let call = async {
-            match call.await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                reply => Ok(reply?.map(Some)),
-            }
-        };
-        within(self.patience(), call).await
+        crate::error::if_implemented(self.patience(), call).await
     }
 
     async fn delete(

@@ -148,3 +148,17 @@ pub(crate) async fn within<T>(
         Err(_) => Err(CallError::TimedOut(limit)),
     }
 }
+
+/// Like [`within`], for a call that older nodes lack.
+pub(crate) async fn if_implemented<T>(
+    timeout: Duration,
+    call: impl Future<Output = tonic::Result<tonic::Response<T>>>,
+) -> Result<Option<T>, CallError> {
+    let call = async {
+        match call.await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
+            outcome => outcome.map(|reply| reply.map(Some)),
+        }
+    };
+    within(timeout, call).await
+}

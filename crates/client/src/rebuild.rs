@@ -5,6 +5,7 @@ use std::time::Instant;
 use proto::v1;
 use quorum::segment::{CreateRequest, SegmentState, StartRequest};
 use quorum::slots::SavedSlots;
+use quorum::values::{SavedValue, ValueName};
 use quorum::writer::heal::Candidate;
 use quorum::writer::number_to_pass;
 use quorum::writer::rebuild::{Rebuild, RebuildError, RebuildMembers, Stage, place, survivors};
@@ -15,7 +16,7 @@ use crate::channel::NodeClient;
 use crate::take::Roster;
 use crate::{
     CallError, ConfigError, LocatedVolume, NodeAdmin, SegmentStatus, Timeouts, Transport, candidates, join,
-    slots,
+    slots, values,
 };
 
 /// The reason why a volume was not rebuilt. Another attempt is always safe.
@@ -100,7 +101,7 @@ impl RebuildPlan<'_> {
         let above = number_to_pass(self.statuses().map(|status| status.promised.number));
         let mut rebuild = Rebuild::new(self.located.volume, members, above, Uuid::new_v4());
         let (membership, timeouts) = (rebuild.membership().clone(), &transport.timeouts);
-        let mut newest = SavedSlots::default();
+        let mut newest = Newest::default();
         while let Some((stage, segment)) = rebuild.step() {
             let member = membership.member(segment).expect("requests go to members");
             let node = NodeClient::new(&member.address, transport)?;
@@ -113,19 +114,8 @@ impl RebuildPlan<'_> {
                     continue;
                 }
                 Stage::Start => start(&node, takeover.start_request(segment), timeouts).await,
-                Stage::LoadSlots => {
-                    let loaded = slots::load(node, context.into(), timeouts.stall).await;
-                    newest = SavedSlots::newest([newest, loaded.map_err(&failed)?]);
-                    Ok(())
-                }
-                Stage::SaveSlots => slots::save(
-                    node,
-                    context.into(),
-                    v1::SavedSlots::from(&newest),
-                    timeouts.stall,
-                )
-                .await
-                .map(drop),
+                Stage::LoadSlots => newest.load(node, context.into(), timeouts).await,
+                Stage::SaveSlots => newest.save(node, context.into(), timeouts).await,
                 Stage::ChangeMembership => join::change_membership(&node, context, &membership, timeouts)
                     .await
                     .map(drop),
@@ -182,6 +172,56 @@ impl RebuildPlan<'_> {
             });
         }
         Ok(members)
+    }
+}
+
+/// The newest slots and values of the survivors.
+#[derive(Default)]
+struct Newest {
+    slots: SavedSlots,
+    values: [SavedValue; ValueName::ALL.len()],
+}
+
+impl Newest {
+    async fn load(
+        &mut self,
+        node: NodeClient,
+        context: v1::Context,
+        timeouts: &Timeouts,
+    ) -> Result<(), CallError> {
+        for (name, newest) in ValueName::ALL.into_iter().zip(&mut self.values) {
+            match values::load(
+                node.clone(),
+                context.clone(),
+                name,
+                newest.version,
+                timeouts.stall,
+            )
+            .await
+            {
+                Ok(loaded) if loaded.version > newest.version => *newest = loaded,
+                // A damaged file is replaced by the best of the others.
+                Ok(_) | Err(CallError::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let loaded = slots::load(node, context, timeouts.stall).await?;
+        self.slots = SavedSlots::newest([std::mem::take(&mut self.slots), loaded]);
+        Ok(())
+    }
+
+    async fn save(
+        &self,
+        node: NodeClient,
+        context: v1::Context,
+        timeouts: &Timeouts,
+    ) -> Result<(), CallError> {
+        for (name, newest) in ValueName::ALL.into_iter().zip(self.values.clone()) {
+            values::save(node.clone(), context.clone(), name, newest.into(), timeouts.stall).await?;
+        }
+        slots::save(node, context, (&self.slots).into(), timeouts.stall)
+            .await
+            .map(drop)
     }
 }
 

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use proto::v1;
 use quorum::values::{MAX_VALUE_BYTES, SavedValue, ValueName, ValueVersion};
-use tonic::{Code, Response};
 
 use crate::channel::NodeClient;
-use crate::error::within;
+use crate::error::if_implemented;
 use crate::quorum_call::{Members, Quorum};
 use crate::{Attachment, CallError, ConfigError, Transport};
 
@@ -44,15 +43,11 @@ impl VolumeValues {
     /// # Errors
     /// No read quorum answers.
     pub async fn load(&self, name: ValueName, known: ValueVersion) -> Result<SavedValue, ValueError> {
-        let call = |node, context| {
-            let request = v1::LoadValueRequest {
-                context: Some(context),
-                name: name.as_str().to_owned(),
-                known: Some(known.into()),
-            };
-            load(node, request, self.timeout)
-        };
-        let answers = self.members.ask(Quorum::Read, call, |_| true).await;
+        let call = |node, context| load(node, context, name, known, self.timeout);
+        // Right after a rebuild, the three new members are a read quorum that has no configuration yet.
+        let is_enough =
+            |saved: &SavedValue| name != ValueName::Configuration || saved.version != ValueVersion::NONE;
+        let answers = self.members.ask(Quorum::Read, call, is_enough).await;
         let answers = answers.map_err(ValueError::NoQuorum)?.into_iter();
         Ok(answers.max_by_key(|saved| saved.version).unwrap_or_default())
     }
@@ -87,47 +82,55 @@ impl VolumeValues {
         saved: v1::SavedValue,
         if_too_old: Result<(), CallError>,
     ) -> Result<(), ValueError> {
-        let call = |node: NodeClient, context| {
-            let request = v1::SaveValueRequest {
-                context: Some(context),
-                name: name.as_str().to_owned(),
-                saved: Some(saved.clone()),
-            };
-            let if_too_old = if_too_old.clone();
-            async move {
-                match if_implemented(self.timeout, node.values().save_value(request)).await? {
-                    Some(reply) => reply.refused.map(CallError::refusal).map_or(Ok(()), Err),
-                    None => if_too_old,
-                }
-            }
+        let call = |node, context| {
+            let (saving, if_too_old) = (
+                save(node, context, name, saved.clone(), self.timeout),
+                if_too_old.clone(),
+            );
+            async move { saving.await?.map_or(if_too_old, Ok) }
         };
         let answers = self.members.ask(Quorum::Write, call, |()| true).await;
         answers.map(drop).map_err(ValueError::NoQuorum)
     }
 }
 
-async fn load(
+/// Returns `None` if the node is too old.
+pub(crate) async fn save(
     node: NodeClient,
-    request: v1::LoadValueRequest,
+    context: v1::Context,
+    name: ValueName,
+    saved: v1::SavedValue,
+    timeout: Duration,
+) -> Result<Option<()>, CallError> {
+    let request = v1::SaveValueRequest {
+        context: Some(context),
+        name: name.as_str().to_owned(),
+        saved: Some(saved),
+    };
+    match if_implemented(timeout, node.values().save_value(request)).await? {
+        Some(v1::SaveValueReply {
+            refused: Some(refused),
+        }) => Err(CallError::refusal(refused)),
+        reply => Ok(reply.map(drop)),
+    }
+}
+
+pub(crate) async fn load(
+    node: NodeClient,
+    context: v1::Context,
+    name: ValueName,
+    known: ValueVersion,
     timeout: Duration,
 ) -> Result<SavedValue, CallError> {
+    let request = v1::LoadValueRequest {
+        context: Some(context),
+        name: name.as_str().to_owned(),
+        known: Some(known.into()),
+    };
     let reply = if_implemented(timeout, node.values().load_value(request)).await?;
     let v1::LoadValueReply { saved, refused } = reply.unwrap_or_default();
     match refused {
         Some(refused) => Err(CallError::refusal(refused)),
         None => Ok(saved.unwrap_or_default().into()),
     }
-}
-
-async fn if_implemented<T>(
-    timeout: Duration,
-    call: impl Future<Output = tonic::Result<Response<T>>>,
-) -> Result<Option<T>, CallError> {
-    let call = async {
-        match call.await {
-            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-            outcome => outcome.map(|reply| reply.map(Some)),
-        }
-    };
-    within(timeout, call).await
 }
