@@ -5,7 +5,7 @@ use std::io::{IsTerminal, stdin};
 use anyhow::{Context, Result, bail, ensure};
 use archive::{ArchiveError, ListedArchive};
 use clap::Args;
-use client::{LocateError, locate_volume};
+use client::{LocateError, locate_volume, probe};
 use serde_json::json;
 
 use super::Source;
@@ -72,7 +72,16 @@ async fn is_in_use(invocation: &Invocation<'_>, url: &str) -> Result<bool> {
     match locate_volume(&config).await {
         Ok(located) if report(&located).is_some_and(|report| report.url == url) => Ok(true),
         Ok(_) => bail!("the volume exists, though its nodes do not name this archive"),
-        Err(LocateError::NoVolume | LocateError::OtherVolume { .. }) => Ok(false),
+        Err(LocateError::NoVolume | LocateError::OtherVolume { .. }) => {
+            match probe(&config)
+                .await?
+                .iter()
+                .find(|report| report.outcome.is_err())
+            {
+                Some(silent) => bail!("{} does not answer, and may have the volume", silent.address),
+                None => Ok(false),
+            }
+        }
         Err(error) => Err(error.into()),
     }
 }
