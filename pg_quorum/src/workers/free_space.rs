@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::last_records;
 use super::light_checkpoints::LightCheckpoints;
+use super::{last_records, wal_switch};
 use crate::local::free_space;
 use crate::pg::process::worker;
 use crate::pg::server;
@@ -28,6 +28,7 @@ const TURN_PAUSE: Duration = Duration::from_millis(200);
 pub fn run() {
     let state = shared::state();
     free_space::promise_last_records(state);
+    wal_switch::switch_if_due();
     let mut light_checkpoints = LightCheckpoints::new();
     let mut last_round = Instant::now();
     while worker::pause(LOOK_EVERY) {

@@ -67,17 +67,19 @@ impl HotLog {
     pub fn give_up_holes_below(&self, needed_from: Lsn) {
         let mut holes = self.holes.lock();
         holes.retain(|hole| self.contents.read().files.contains_key(&hole.file));
-        let Some(begin) = holes
-            .iter()
-            .map(|hole| hole.until)
-            .filter(|until| *until <= needed_from)
-            .max()
-        else {
+        let unneeded = holes.iter().copied().filter(|hole| hole.until <= needed_from);
+        let Some(last) = unneeded.max_by_key(|hole| hole.until) else {
             return;
         };
+        let begin = last.until;
         holes.retain(|hole| hole.until > begin);
         let mut contents = self.contents.write();
         contents.places = contents.places.split_off(&begin);
+        // A file that was not read at the opening has no other place.
+        contents.places.entry(begin).or_insert(FramePlace {
+            file: last.file,
+            offset: last.offset + last.bytes,
+        });
         contents.begin = begin;
         self.hints.lock().clear();
         tracing::warn!(%begin, "a damaged part of the log is not needed here; the log now begins after it");

@@ -8,7 +8,7 @@ use types::Lsn;
 use super::hot_log::{DurableLog, HotLog};
 
 /// How many epochs to retain log for that nothing needs. Each has an entry in the history, which every start sends and persists.
-const RETAINED_EPOCHS: usize = 512;
+const RETAINED_EPOCHS: usize = 128;
 
 /// The parts of the log that are needed: the records that end above these LSNs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

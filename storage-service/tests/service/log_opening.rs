@@ -173,6 +173,29 @@ fn log_that_is_only_retained_is_verified_when_it_is_read_and_not_when_it_is_open
 }
 
 #[test]
+fn the_rest_of_a_retained_file_stays_readable_when_its_damage_is_given_up() {
+    let written = Written::new(1000, 16 << 10);
+    let (log, _) = written.open(written.records[990].end, u64::MAX);
+    let file = RealDisk
+        .open(&written.dir.path().join("0000000000000002.log"), false)
+        .unwrap();
+    file.write_at(&[0xA5; 8], 4000).unwrap();
+    log.look_for_holes().unwrap();
+    log.give_up_holes_below(written.records[990].end);
+    assert!(log.begin() > BASE && log.holes().is_empty());
+    let mut found = LogRecords::default();
+    log.read_records(log.begin(), usize::MAX, &mut found).unwrap();
+    assert_eq!(
+        found.iter().count(),
+        written
+            .records
+            .iter()
+            .filter(|record| record.end > log.begin())
+            .count()
+    );
+}
+
+#[test]
 fn log_of_many_epochs_ago_is_kept_only_if_it_is_needed() {
     let written = Written::new(1000, 16 << 10);
     let (log, _) = written.open(Lsn::INVALID, u64::MAX);
@@ -187,7 +210,7 @@ fn log_of_many_epochs_ago_is_kept_only_if_it_is_needed() {
     assert_eq!([trim(BASE, Lsn::MAX), trim(Lsn::MAX, BASE)], [0, 0]);
     trim(Lsn::MAX, Lsn::MAX);
     assert!(
-        (written.records[400].end..written.records[500].end).contains(&log.history_needed_from().unwrap())
+        (written.records[784].end..written.records[884].end).contains(&log.history_needed_from().unwrap())
     );
 }
 

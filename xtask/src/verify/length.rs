@@ -14,7 +14,9 @@ pub enum Length {
 }
 
 /// Tests that take much CPU time, by suite. The comments name what a short run has of the same kind.
-const LONG_TESTS: [(&str, &str); 7] = [
+const LONG_TESTS: [(&str, &str); 8] = [
+    // The unit tests of long histories.
+    ("many_starts", "the_history_of_an_idle_volume_stays_short"),
     // PostgreSQL's tests with a tiny cache.
     ("regress", "postgresqls_own_tests_pass"),
     ("cache", "dropping_all_the_time_changes_nothing"),

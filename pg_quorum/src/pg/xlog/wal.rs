@@ -14,6 +14,12 @@ pub fn inserted_end() -> Lsn {
     config::wal_layout().end_of_usable_bytes(wal_buffers::reserved_bytes())
 }
 
+/// Ends the current WAL segment, as `pg_switch_wal` does.
+pub fn switch_segment() {
+    // SAFETY: in a process that may write WAL.
+    unsafe { pg_sys::RequestXLogSwitch(true) };
+}
+
 /// Checks [`inserted_end`] against the server's own function. No header describes the struct that it reads.
 ///
 /// # Panics
