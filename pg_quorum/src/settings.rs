@@ -31,7 +31,7 @@ static TLS_KEY_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>
 static TOKEN_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static SHUTDOWN_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(30);
 static REPLACE_AFTER_S: GucSetting<i32> = GucSetting::<i32>::new(600);
-static ATTACH_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(0);
+static ATTACH_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(60);
 static MIN_BULK_RATE_MB: GucSetting<i32> = GucSetting::<i32>::new(2);
 static MAX_UNSHIPPED_MB: GucSetting<i32> = GucSetting::<i32>::new(256);
 static MAX_UNINDEXED_MB: GucSetting<i32> = GucSetting::<i32>::new(32);
@@ -190,7 +190,7 @@ pub fn define() {
     GucRegistry::define_int_guc(
         c"pg_quorum.attach_timeout",
         c"How long a starting server tries to reach enough storage nodes.",
-        c"After that, the start fails with a message that names the nodes. 0 means one minute for a directory's first start, and no limit afterwards.",
+        c"After that, the start fails with a message that names the nodes. There is no limit with 0, and for the first start after a reboot.",
         &ATTACH_TIMEOUT_S,
         0,
         86_400,

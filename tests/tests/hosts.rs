@@ -9,7 +9,7 @@ use deployment::{Server, Settings, ShutdownMode, capture};
 use pg_quorum_tests::cluster::{Cluster, Plan, refused_start};
 use pg_quorum_tests::disk::LoopDisk;
 use pg_quorum_tests::ports::free_ports;
-use pg_quorum_tests::{is_full, sql, wait_for};
+use pg_quorum_tests::{sql, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(180);
 
@@ -262,13 +262,6 @@ fn a_reboot_in_the_middle_of_an_attach_needs_no_force() {
     sql::execute(&mut cluster.connect(), "CREATE TABLE t AS SELECT 1");
     stop(&cluster);
     let pgdata = &cluster.server.pgdata;
-    let reboot = || {
-        let path = pgdata.join("pg_quorum/compute.json");
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").expect("read the boot ID");
-        let identity = fs::read_to_string(&path).expect("read the identity");
-        assert!(identity.contains(boot.trim()), "{identity}");
-        fs::write(path, identity.replace(boot.trim(), "earlier")).expect("write the identity");
-    };
     // An attach repairs the tripwire between taking an epoch and recording it.
     let (tripwire, obstacle) = (pgdata.join("backup_label"), pgdata.join("backup_label.partial"));
     let text = fs::read_to_string(&tripwire).expect("read the tripwire");
@@ -278,14 +271,22 @@ fn a_reboot_in_the_middle_of_an_attach_needs_no_force() {
     assert!(said.contains("backup_label.partial"), "{said}");
     fs::remove_dir(obstacle).expect("remove the directory");
     for _ in 0..2 {
-        reboot();
+        reboot(pgdata);
         cluster.start_server();
         assert_eq!(sql::value(&mut cluster.connect(), "TABLE t"), "1");
         stop(&cluster);
     }
 }
 
-/// Only at full length do the nodes take longer than the default of `pg_quorum.attach_timeout`.
+/// Makes a directory look as if it was last used in another boot.
+fn reboot(pgdata: &std::path::Path) {
+    let path = pgdata.join("pg_quorum/compute.json");
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").expect("read the boot ID");
+    let identity = fs::read_to_string(&path).expect("read the identity");
+    assert!(identity.contains(boot.trim()), "{identity}");
+    fs::write(path, identity.replace(boot.trim(), "earlier")).expect("write the identity");
+}
+
 #[test]
 fn a_server_that_boots_before_its_nodes_waits_for_them() {
     let mut cluster = Cluster::start("late-nodes");
@@ -293,12 +294,13 @@ fn a_server_that_boots_before_its_nodes_waits_for_them() {
     stop(&cluster);
     (0..6).for_each(|node| cluster.kill_node(node));
     let server = cluster.server.clone();
+    server
+        .configure(&deployment::Settings::default().with("pg_quorum.attach_timeout", 1))
+        .unwrap();
+    cluster.refused_start();
+    reboot(&server.pgdata);
     let start = std::thread::spawn(move || server.start());
-    let awaited = if is_full() {
-        "the server will continue as soon as"
-    } else {
-        "waiting for storage nodes"
-    };
+    let awaited = "the server will continue as soon as";
     wait_for(awaited, PATIENCE, || {
         start.is_finished() || cluster.server_log().contains(awaited)
     });

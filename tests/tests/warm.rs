@@ -399,7 +399,15 @@ fn nothing_is_kept_once_another_compute_has_had_the_volume() {
     // A start that fails before it has the volume does not lose anything either.
     kill_between_checks(&cluster);
     (0..3).for_each(|index| cluster.kill_node(index));
+    let limit = |seconds| {
+        cluster
+            .server
+            .configure(&deployment::Settings::default().with("pg_quorum.attach_timeout", seconds))
+            .unwrap()
+    };
+    limit(2);
     let refused = cluster.refused_start();
+    limit(60);
     assert!(refused.contains("fewer than four"), "{refused}");
     (0..3).for_each(|index| cluster.start_node(index));
     cluster.start_server();

@@ -5,8 +5,8 @@
 //! volume (`open_replica`). A replica that takes over attaches as a writer, and a writer that finds the volume taken
 //! attaches as a replica if it can.
 //!
-//! An attach waits for its nodes as long as it takes, because after a crash or a power failure no operator is watching who
-//! would start the server again. Only a directory's first start gives up, and any start if `pg_quorum.attach_timeout` is set.
+//! A requested start fails if the nodes cannot be reached within `pg_quorum.attach_timeout`. A crash restart and the first start
+//! after a reboot wait for them as long as it takes, because no operator is watching who would start the server again.
 //!
 //! ```text
 //!  postmaster                       child                                   nodes
@@ -155,8 +155,11 @@ pub fn attach(occasion: Occasion) {
 fn attach_in_any_role(occasion: Occasion) -> Result<()> {
     let pgdata = server::data_directory();
     let mut takes_over = shared::take_takeover_order();
+    let identity = pgdata::ComputeIdentity::load(&pgdata).ok().flatten();
+    let has_rebooted = identity.is_some_and(|identity| !identity.is_in_same_place(&pgdata));
     let waits_for_nodes = occasion == Occasion::CrashRestart
-        || crate::settings::attach_timeout().is_none() && pgdata::was_attached(&pgdata);
+        || crate::settings::attach_timeout().is_none()
+        || (has_rebooted && pgdata::was_attached(&pgdata));
     loop {
         let settings = AttachSettings::current(occasion, takes_over)?;
         let is_replica = settings.is_replica;
