@@ -119,11 +119,12 @@ fn scan<T>(catalog: Oid, read: impl Fn(pg_sys::HeapTuple) -> T) -> Vec<T> {
 }
 
 /// Waits for the running transactions that may have created a file in this database or for a shared catalog. Each of them has more
-/// than a reader's lock on some relation. A plain `VACUUM` creates no relation.
+/// than a reader's lock on some relation. A plain `VACUUM` creates no relation. `CREATE INDEX CONCURRENTLY` has only a vacuum's lock
+/// while it waits for this session's snapshot, but locks `pg_class` before it creates its file (`index_create`, index.c 15.18).
 pub fn wait_for_writers() {
     let query = format!(
         "SELECT array_agg(DISTINCT virtualtransaction) FROM pg_catalog.pg_locks
-         WHERE locktype = 'relation' AND database IN (0, {}) AND pid IS NOT NULL AND mode NOT IN ('AccessShareLock', 'RowShareLock')",
+         WHERE locktype = 'relation' AND database IN (0, {}) AND pid IS NOT NULL AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'ShareUpdateExclusiveLock')",
         current_database().db
     );
     let writers = Spi::connect(|client| client.select(&query, None, &[])?.first().get_one::<Vec<String>>());
