@@ -47,13 +47,15 @@ impl Descriptors {
 pub struct Reservation(());
 
 impl Reservation {
+    /// Each of the `open_segments` counts in full, because it gets most of its descriptors later, for its peers.
+    ///
     /// # Errors
     /// With the other reservations, only the reserve is left.
-    pub fn take() -> Result<Reservation, Shortage> {
+    pub fn take(open_segments: usize) -> Result<Reservation, Shortage> {
         let others = RESERVATIONS.fetch_add(1, Ordering::SeqCst);
         let reservation = Reservation(());
         let expected = Descriptors::count().map(|now| Descriptors {
-            open: now.open + others * PER_SEGMENT,
+            open: now.open.max(open_segments as u64 * PER_SEGMENT) + others * PER_SEGMENT,
             ..now
         });
         match expected.filter(Descriptors::are_short) {

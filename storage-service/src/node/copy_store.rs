@@ -119,7 +119,11 @@ impl Receiver {
         {
             tracing::info!(%node, %error, "the copy that was already here cannot be used");
         }
-        let may_share = block_in_place(|| self.derived.settings().siblings.are_any());
+        let first_donor_timeout = match block_in_place(|| self.derived.settings().siblings.are_any()) {
+            true => FIRST_DONOR_PATIENCE,
+            // The other segments of a new disk may follow this one.
+            false => DONOR_PATIENCE,
+        };
         let began = Instant::now();
         let mut pause = RETRY_PAUSE;
         while self.derived.damage().is_some() {
@@ -127,7 +131,7 @@ impl Receiver {
             for donor in self.donors() {
                 match self.copy_from(donor).await {
                     Ok(()) => return,
-                    Err(CopyError::NotYet(_)) if may_share && began.elapsed() < FIRST_DONOR_PATIENCE => {
+                    Err(CopyError::NotYet(_)) if began.elapsed() < first_donor_timeout => {
                         break;
                     }
                     Err(error) => {

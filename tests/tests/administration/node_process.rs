@@ -52,7 +52,9 @@ fn a_node_raises_its_limit_of_descriptors_and_keeps_the_last_ones() {
     );
     let health = &json(&cluster, "node status")[0]["health"];
     assert_eq!(health["max_descriptors"], 200);
-    assert!(health["open_descriptors"].as_u64() > Some(64), "{health}");
+    wait_for("the node passes its old limit", PATIENCE, || {
+        json(&cluster, "node status")[0]["health"]["open_descriptors"].as_u64() > Some(64)
+    });
 
     let volume = &json(&cluster, "volume list")[0]["volume"];
     run(

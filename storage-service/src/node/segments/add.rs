@@ -114,7 +114,9 @@ impl Segments {
     /// Checks that the process can afford another open segment. The error is not a refusal, because a writer replaces a member
     /// that refuses within seconds.
     pub(super) fn check_descriptors(&self) -> Result<Reservation, NoAnswer> {
-        Reservation::take().map_err(|shortage| {
+        let entries = self.entries().into_iter();
+        let open = entries.filter(|entry| matches!(entry.condition(), Condition::Open(_)));
+        Reservation::take(open.count()).map_err(|shortage| {
             Status::resource_exhausted(format!("node {} {shortage}", self.config.name)).into()
         })
     }
