@@ -207,6 +207,7 @@ fn changes_follow_the_writer_and_a_servers_own_settings_win() {
     prepend(&second, "pg_ident.conf", "staff root postgres");
     wait_for_value(&first, "SELECT map_name FROM pg_ident_file_mappings", "staff");
     assert!(quorumctl(&cluster, "volume settings").contains("lock_timeout = '1h'"));
+    wait_for_value(&second, DIFFERENCES, "bytea_output pg_hba.conf postgresql.conf");
     fs::write(second.pgdata.join("postgresql.conf"), settings).unwrap();
 
     // Access rules that were edited on a replica are its own.

@@ -135,7 +135,7 @@ fn run(cli: &Cli) -> Result<bool> {
         if let Some(volume) = &cli.volume {
             // An archived volume may no longer be on any node.
             let found = match cli.command.source().filter(|source| source.is_named()) {
-                Some(source) => source.resolve_volume(volume).await,
+                Some(source) => source.resolve_unambiguously(&context, volume).await,
                 None => match &cli.command {
                     Command::Volume(volume::VolumeCommand::Rename(rename)) => {
                         rename.resolve_volume(&context, volume).await

@@ -89,6 +89,9 @@ impl Invocation<'_> {
         let named = volumes.named(&name);
         match named.0.as_slice() {
             [only] => Ok(only.volume),
+            [] if volumes.0.is_empty() => bail!(
+                "no volume is named {name}; the nodes list none: check that they run and that the token has not expired, or use the UUID"
+            ),
             [] => bail!("no volume is named {name}; the nodes that answer list {volumes}"),
             _ => bail!("several volumes have this name; use a UUID: {named}"),
         }

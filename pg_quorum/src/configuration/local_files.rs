@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use pgdata::configuration::{
-    AccessRules, Configuration, ConfigurationFiles, HBA, IDENT, PRELOAD, Parameters, is_local_parameter,
-    is_own_library, libraries,
+    AccessRules, Configuration, ConfigurationFiles, ConfigurationState, HBA, IDENT, PRELOAD, Parameters,
+    is_local_parameter, is_own_library, libraries,
 };
 
 use crate::pg::{access_files, config, config_files};
@@ -25,9 +25,20 @@ pub fn files() -> ConfigurationFiles {
 }
 
 /// Reads all files. A file or a value that PostgreSQL refuses keeps its former content, as in a reload.
-pub fn read(local: &mut Configuration) {
+pub fn read(state: &mut ConfigurationState) {
+    let (local, invalid) = (&mut state.local, &mut state.invalid_files);
+    invalid.clear();
     local.command_line = shareable(COMMAND_LINE.clone(), &local.command_line);
-    if let Some(entries) = config_files::parse(Path::new(&config::get("config_file"))) {
+    let entries = config_files::parse(Path::new(&config::get("config_file")));
+    let are_valid = |entries| {
+        Parameters::from_iter(entries)
+            .iter()
+            .all(|(name, value)| config_files::is_valid(name, value))
+    };
+    if !entries.clone().is_some_and(are_valid) {
+        invalid.insert("postgresql.conf".to_owned());
+    }
+    if let Some(entries) = entries {
         local.parameters = shareable(entries, &local.parameters);
         // Every server needs this much, so it is not a choice against the volume's other libraries.
         local
@@ -38,6 +49,8 @@ pub fn read(local: &mut Configuration) {
     for (file, path) in files().access {
         if let Some(access) = read_access(file, &path, local.access.get(file)) {
             local.access.insert(file.to_owned(), access);
+        } else if file == HBA || path.exists() {
+            invalid.insert(file.to_owned());
         }
     }
 }

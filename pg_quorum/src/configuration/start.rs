@@ -57,7 +57,7 @@ pub fn inherit() -> LaterLibraries {
 fn apply() -> Result<Parameters> {
     let pgdata = config::data_directory();
     let mut exchange = Exchange::begin()?;
-    local_files::read(&mut exchange.state.local);
+    local_files::read(&mut exchange.state);
     let is_replica = pgdata::starts_as_replica(&pgdata);
     if is_replica || exchange.state.settled.is_none() {
         exchange.state.settle();

@@ -97,7 +97,7 @@ impl Watcher {
             tokio::time::sleep(LOCK_POLL).await;
         };
         if *is_reloaded {
-            local_files::read(&mut exchange.state.local);
+            local_files::read(&mut exchange.state);
         } else if self.role == Role::Replica {
             local_files::read_overrides(&mut exchange.state.local);
         }
@@ -117,8 +117,15 @@ impl Watcher {
         self.reloaded_overrides
             .take_if(|_| *is_reloaded || self.role == Role::Replica);
         let awaits_reload = *self.reloaded_overrides.get_or_insert_with(|| overrides.clone()) != overrides;
-        show_differences(&exchange.state, awaits_reload);
-        written.reload()?;
+        let written = written.reload();
+        let others = [
+            awaits_reload.then_some("ALTER SYSTEM (until its reload)"),
+            written
+                .is_err()
+                .then_some("files that it cannot write (see its log)"),
+        ];
+        show_differences(&exchange.state, others.into_iter().flatten());
+        written?;
         *is_reloaded = false;
         contacted?;
         self.current = Some(match self.role {
@@ -142,13 +149,11 @@ pub fn differences() -> Option<String> {
     DIFFERENCES.with_borrow(Clone::clone)
 }
 
-fn show_differences(state: &ConfigurationState, awaits_reload: bool) {
+fn show_differences(state: &ConfigurationState, others: impl Iterator<Item = &'static str>) {
     let all = state.differences().into_iter();
     let relevant = all.filter(|difference| difference.is_significant() || difference.local.is_none());
     let mut names = Vec::from_iter(relevant.map(|difference| difference.name));
-    if awaits_reload {
-        names.push("ALTER SYSTEM (until its reload)".to_owned());
-    }
+    names.extend(others.map(str::to_owned));
     let libraries = state
         .local
         .effective()

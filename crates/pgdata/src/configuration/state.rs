@@ -59,6 +59,8 @@ pub struct ConfigurationState {
     pub altered: BTreeSet<Option<String>>,
     /// The volume's parameters and rules that this server cannot use, with the reasons.
     pub unusable: BTreeMap<String, String>,
+    /// The server's own files that PostgreSQL refuses, or that have a value that it refuses.
+    pub invalid_files: BTreeSet<String>,
     /// The inherited parameters of the last start that has created its shared memory.
     pub started: Option<Parameters>,
     /// Those of a later start that has not.
@@ -172,6 +174,12 @@ impl ConfigurationState {
                     .entry(name.clone())
                     .or_insert("set on this server".to_owned());
             }
+        }
+        for file in &self.invalid_files {
+            reasons.insert(
+                file.clone(),
+                "the file has an error, so reloads may have no effect and the next start may fail".to_owned(),
+            );
         }
         let difference = |(name, reason): (String, String)| Difference {
             of_volume: of_volume.get(&name).cloned(),

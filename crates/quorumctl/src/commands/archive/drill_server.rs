@@ -70,10 +70,10 @@ impl Server {
         let mut file = File::options()
             .append(true)
             .open(self.pgdata().join("postgresql.conf"))?;
-        let sockets = self.directory.display().to_string().replace('\'', "''");
+        // A socket's path has at most 107 bytes, so neither side uses that of the directory.
         writeln!(
             file,
-            "pg_quorum.volume_settings = off\n{}\nlisten_addresses = ''\nport = {PORT}\nunix_socket_directories = '{sockets}'",
+            "pg_quorum.volume_settings = off\n{}\nlisten_addresses = ''\nport = {PORT}\nunix_socket_directories = '..'",
             settings.join("\n")
         )?;
         let started = self.pg_ctl(&["start", "--log=log", "--timeout=3600"]).await;
@@ -141,7 +141,7 @@ impl Server {
             .stderr(output);
         // The user's environment must not lead to another server.
         command
-            .env("PGHOST", &self.directory)
+            .env("PGHOST", "/proc/self/cwd")
             .env("PGPORT", PORT)
             .env_remove("PGHOSTADDR")
             .env_remove("PGSERVICE");

@@ -52,6 +52,17 @@ impl Source {
         }
     }
 
+    /// Like [`Source::resolve_volume`], but refuses a name that the nodes have given to another volume since.
+    pub async fn resolve_unambiguously(&self, invocation: &Invocation<'_>, text: &str) -> Result<VolumeId> {
+        let archived = self.resolve_volume(text).await?;
+        match invocation.resolve_volume(text).await {
+            Ok(current) if current != archived => {
+                bail!("{text} is volume {archived} in the archive, but {current} on the nodes; use a UUID")
+            }
+            _ => Ok(archived),
+        }
+    }
+
     /// Returns the store, and the volume if the command line or the nodes determine it.
     pub(super) async fn store(&self, invocation: &Invocation<'_>) -> Result<(Archive, Option<VolumeId>)> {
         if let Some(location) = &self.from {

@@ -12,7 +12,7 @@ use crate::commands::archive::health::archive_health;
 
 const LISTING_TIMEOUT: Duration = Duration::from_secs(30);
 const GIVE_ACCESS: &str = "run this command where the archive can be read, with --archive-credentials and --archive-key as the nodes have them";
-const FIND_IT: &str = "check the mount here and on the nodes, and run quorumctl archive verify; if it is lost, quorumctl archive init";
+const FIND_IT: &str = "check the mount here and on the nodes; if objects are lost, move the volume's folder away and run quorumctl archive init";
 
 pub async fn examine(located: &LocatedVolume, command: &DoctorCommand) -> Finding {
     let health = archive_health(located);

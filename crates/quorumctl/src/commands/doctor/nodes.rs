@@ -58,7 +58,11 @@ pub async fn examine(survey: &Survey, servers: &[ServerReport]) -> Vec<Finding> 
         findings.retain(|finding| finding.remedy.is_some());
         findings.extend([Check::Disks, Check::Credentials, Check::Versions].map(|check| {
             let message = format!("{silent} of {} nodes do not report this", nodes.len());
-            Finding::unknown(check, message, "start them, or upgrade them to 0.2.0")
+            Finding::unknown(
+                check,
+                message,
+                "solve the problems of the check \"nodes\"; a node that answers needs 0.2.0 or later",
+            )
         }));
     }
     findings.extend(answers(&nodes, &healths));

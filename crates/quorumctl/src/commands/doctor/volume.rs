@@ -163,12 +163,12 @@ fn settings(servers: &[ServerReport]) -> Vec<Finding> {
         Some(names) => Some(Finding::problem(
             Check::Settings,
             format!("{} differs from the volume in {names}", server.name),
-            "see quorum.setting_differences on that server; remove its own value, or set it on the writer",
+            "quorum.setting_differences on that server has the reasons; correct its files, or change the value on the writer",
         )),
         None => Some(Finding::unknown(
             Check::Settings,
             format!("{} has not been compared with the volume", server.name),
-            "upgrade all servers and nodes to 0.2.0, and leave pg_quorum.volume_settings on",
+            "repeat this if it is starting or stopping; it needs pg_quorum.volume_settings, and 0.2.0 or later on all nodes and itself",
         )),
     };
     let found = servers.iter().filter_map(finding).collect();
