@@ -65,7 +65,9 @@ impl Cloned {
         .expect(command);
         server.trust_loopback().expect("write pg_hba.conf");
         server
-            .configure(&Settings::local(port, &cluster.layout.sockets()))
+            .configure(
+                &Settings::local(port, &cluster.layout.sockets()).with("max_logical_replication_workers", 4),
+            )
             .expect("write postgresql.conf");
         server.start().expect("start the clone's server");
         server

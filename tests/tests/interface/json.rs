@@ -7,11 +7,18 @@ use serde_json::Value;
 
 use super::listing::Listing;
 
-/// The first two print no JSON. The last one needs a second major version of PostgreSQL.
-const NOT_RUN: [&str; 3] = ["completions", "wal fetch", "volume upgrade"];
+/// The first two print no JSON. The others need a second major version of PostgreSQL, a loss, or the archive of a deleted volume.
+const NOT_RUN: [&str; 6] = [
+    "completions",
+    "wal fetch",
+    "volume upgrade",
+    "volume rebuild",
+    "archive init",
+    "archive delete",
+];
 
 /// Commands and their arguments, for a volume that is archived and has a replica. Paths are in the cluster's directory.
-const RUNS: [(&str, &str); 25] = [
+const RUNS: [(&str, &str); 28] = [
     ("pki init", "--dir pki"),
     ("pki node", "--dir pki --host 127.0.0.1"),
     ("pki compute", "--dir pki"),
@@ -27,6 +34,9 @@ const RUNS: [(&str, &str); 25] = [
     ("heal", ""),
     ("archive status", "--wait 60"),
     ("archive verify", ""),
+    ("archive list", ""),
+    ("volume settings", ""),
+    ("doctor", ""),
     ("archive drill", "--bindir BINDIR"),
     // There is no spare node, so these two report a failure for the volume.
     ("node replace", "az3-2"),

@@ -112,7 +112,7 @@ fn what_frees_space_gets_through_on_full_nodes_and_the_space_comes_back() {
     ] {
         sql::execute(&mut client, statement);
     }
-    disks.iter().for_each(|disk| disk.fill(120 << 20));
+    disks.iter().for_each(|disk| disk.fill(180 << 20));
     let assert_is_refused = |client: &mut Client, statement: &str| {
         let error = client.batch_execute(statement).expect_err(statement);
         assert_eq!(

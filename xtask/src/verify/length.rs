@@ -14,7 +14,32 @@ pub enum Length {
 }
 
 /// Tests that take much CPU time, by suite. The comments name what a short run has of the same kind.
-const LONG_TESTS: [(&str, &str); 8] = [
+const LONG_TESTS: [(&str, &str); 14] = [
+    // The other tests of these modules.
+    (
+        "archive",
+        "clones::an_idle_volume_is_cloned_at_a_time_after_its_last_commit_without_backtracking",
+    ),
+    (
+        "machine",
+        "full_node_disks::what_frees_space_gets_through_on_full_nodes_and_the_space_comes_back",
+    ),
+    (
+        "replica_faults",
+        "fitness::a_replica_that_would_strand_the_others_is_the_last_choice",
+    ),
+    (
+        "replica_faults",
+        "fitness::a_stopped_writer_is_not_locked_out_by_a_replica_on_loopback",
+    ),
+    (
+        "replica_faults",
+        "foreign_log::an_exports_log_from_a_stock_standby_is_not_replayed",
+    ),
+    (
+        "replica_faults",
+        "giving_way::a_frozen_postmaster_and_a_stop_that_hangs_end_in_failovers",
+    ),
     // The unit tests of long histories.
     ("many_starts", "the_history_of_an_idle_volume_stays_short"),
     // PostgreSQL's tests with a tiny cache.
