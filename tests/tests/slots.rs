@@ -259,8 +259,12 @@ fn the_slots_go_to_a_replica_whose_settings_allow_them() {
     fit.start().expect("start a replica");
     sql::execute(&mut client, "INSERT INTO t VALUES (1)");
     for (replica, hint) in unfit {
-        capture(cluster.quorumctl().args(["failover", "--to", &replica.name()]))
-            .expect_err("it stays a replica");
+        capture(
+            cluster
+                .quorumctl()
+                .args(["failover", "--allow-unfit", "--to", &replica.name()]),
+        )
+        .expect_err("it stays a replica");
         let log = fs::read_to_string(&replica.log).expect("read the log");
         assert!(log.contains(hint) && replica.postmaster().is_some(), "{log}");
         wait_for("the writer takes the volume back", PATIENCE, || {
