@@ -182,7 +182,9 @@ impl Server {
             }
             std::thread::sleep(Duration::from_millis(20));
         };
-        if status.success() {
+        // The pg_ctl of 18 reports success for any postmaster that exits while the control file says "shut down in
+        // recovery" (`wait_for_postmaster_start` in `pg_ctl.c`).
+        if status.success() && (said.contains("is ready to accept") || self.postmaster().is_some()) {
             Ok(())
         } else {
             Err(StartFailed { said }.into())
