@@ -1,0 +1,3 @@
+//! The parent of a supervised PostgreSQL server.
+
+pub mod messages;

@@ -1,0 +1,123 @@
+//! The messages between a supervisor and an agent. An agent outlives upgrades of its supervisor, so new fields need defaults.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::{AwakeReason, KeyPair, NodeCredentials, Policy};
+use serde::{Deserialize, Serialize};
+use types::{ComputeId, PgMajor, VolumeId};
+
+/// The role and the database of a new cluster's URI.
+pub const APP: &str = "app";
+
+/// The values of `quorum::succession::STANDBY_LIMITS`.
+pub type StandbyLimits = [u32; 5];
+
+/// The role in which a compute starts. A failover may change it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum StartAs {
+    Writer,
+    /// With exactly the limits of the running writer, so that either can follow the other.
+    Replica {
+        limits: StandbyLimits,
+    },
+}
+
+/// The description of a compute. It can be sent again while the compute runs.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Spec {
+    pub volume: VolumeId,
+    /// The server's `cluster_name`.
+    pub name: String,
+    pub postgres: PgMajor,
+    /// Whether to run `initdb` and import the result if the volume is empty.
+    pub may_initialize: bool,
+    /// A superuser of the volume.
+    pub superuser: String,
+    pub failover_priority: u32,
+    pub policy: Policy,
+    pub credentials: Credentials,
+}
+
+/// The secrets of one database's computes.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Credentials {
+    pub nodes: Vec<String>,
+    pub node_credentials: Option<NodeCredentials>,
+    pub token: Option<String>,
+    /// For connections from gateways and replicas.
+    pub server: KeyPair,
+    pub gateway_key: String,
+    pub replication_password: String,
+}
+
+/// A change that only the writer can make.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Alteration {
+    /// Sets the password of a role. With `create`, a missing role is created as a superuser, with a database of its name.
+    Password {
+        role: String,
+        password: String,
+        create: bool,
+    },
+    Settings {
+        parameters: BTreeMap<String, Option<String>>,
+        hba: Option<String>,
+        ident: Option<String>,
+    },
+}
+
+/// An order to a running compute.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Order {
+    /// Close admission, and stop if nothing has kept the compute awake for this long. Otherwise restore admission.
+    StopIfIdle(Duration),
+    /// End all sessions and stop.
+    Stop,
+    /// Refuse new clients for as long as this is a replica.
+    Drain,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Phase {
+    /// The server accepts no queries: it is starting, changing its role, or does not answer.
+    #[default]
+    Starting,
+    Writer,
+    Replica,
+    Stopping,
+    /// No process of the compute is left.
+    Ended,
+}
+
+/// The state of a compute. Counters may begin again at 0 when its role changes.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub phase: Phase,
+    /// The reason for an end that was not ordered, or for a start that takes long.
+    pub problem: Option<String>,
+    /// The identity under which the server announces itself to the nodes.
+    pub compute: Option<ComputeId>,
+    pub pid: Option<u32>,
+    pub port: Option<u16>,
+    pub limits: StandbyLimits,
+    pub is_draining: bool,
+    /// Clients' connections, apart from those of ignored roles.
+    pub connections: u32,
+    /// Whether such a connection has been authenticated since the start.
+    pub has_had_login: bool,
+    /// Connections, and the activities that the policy does not ignore.
+    pub awake_reasons: Vec<AwakeReason>,
+    /// The time since the last of these reasons ended, or since the server became ready. Zero while there is one.
+    pub idle_for: Duration,
+    pub cpu_time: Duration,
+    /// All CPU time as a replica; as the writer, that of clients who have asked the gateway for a reader.
+    pub reader_cpu_time: Duration,
+    pub memory_bytes: u64,
+    /// Commits that have waited for the quorum, and the sum of their waits.
+    pub commits: u64,
+    pub commit_wait: Duration,
+    pub pending_restart: Vec<String>,
+    pub warnings: Vec<String>,
+}

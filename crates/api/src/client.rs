@@ -1,0 +1,121 @@
+//! Sends requests to a supervisor.
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Certificate, Method};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::Problem;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    #[error("{0}")]
+    Config(String),
+    /// The request may have taken effect.
+    #[error("no valid answer from the supervisor at {url}: {reason}")]
+    NoAnswer { url: String, reason: String },
+    #[error(transparent)]
+    Refused(Problem),
+}
+
+/// A supervisor's address and a token for it. Requests have no time limit, because a restore has none.
+#[derive(Clone)]
+pub struct Client {
+    http: reqwest::Client,
+    url: String,
+    token_file: PathBuf,
+}
+
+fn read(path: &Path) -> Result<String, ClientError> {
+    input::read_text(path)
+        .map_err(|error| ClientError::Config(format!("cannot read {}: {error}", path.display())))
+}
+
+fn root_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}
+
+impl Client {
+    /// The token is read for each request. For HTTPS, `authority` replaces the system's authorities.
+    ///
+    /// # Errors
+    /// The authority cannot be read.
+    pub fn new(url: &str, token_file: &Path, authority: Option<&Path>) -> Result<Client, ClientError> {
+        // This fails only if a provider is set already.
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let invalid = |error: reqwest::Error| ClientError::Config(root_cause(&error));
+        let mut builder = reqwest::Client::builder()
+            .no_proxy()
+            .connect_timeout(CONNECT_TIMEOUT);
+        if let Some(path) = authority {
+            builder = builder
+                .tls_certs_only(Certificate::from_pem_bundle(read(path)?.as_bytes()).map_err(invalid)?);
+        } else if !url.starts_with("https:") {
+            builder = builder.tls_certs_only([]);
+        }
+        Ok(Client {
+            http: builder.build().map_err(invalid)?,
+            url: url.trim_end_matches('/').to_owned(),
+            token_file: token_file.to_owned(),
+        })
+    }
+
+    /// Sends a request without a body to a path such as `/v1/databases`.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn call<T: DeserializeOwned>(&self, method: Method, path: &str) -> Result<T, ClientError> {
+        self.exchange(self.http.request(method, format!("{}{path}", self.url)))
+            .await
+    }
+
+    /// Sends a request with a body.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn send<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, ClientError> {
+        let body = serde_json::to_vec(body).map_err(|error| ClientError::Config(error.to_string()))?;
+        let request = self.http.request(method, format!("{}{path}", self.url));
+        self.exchange(request.header(CONTENT_TYPE, "application/json").body(body))
+            .await
+    }
+
+    async fn exchange<T: DeserializeOwned>(
+        &self,
+        request: reqwest::RequestBuilder,
+    ) -> Result<T, ClientError> {
+        let no_answer = |reason: String| ClientError::NoAnswer {
+            url: self.url.clone(),
+            reason,
+        };
+        let request = request.bearer_auth(read(&self.token_file)?.trim());
+        let response = request
+            .send()
+            .await
+            .map_err(|error| no_answer(root_cause(&error)))?;
+        let status = response.status();
+        let body = response
+            .bytes()
+            .await
+            .map_err(|error| no_answer(root_cause(&error)))?;
+        let unexpected = |_| no_answer(format!("unexpected content with status {status}"));
+        if status.is_success() {
+            serde_json::from_slice(if body.is_empty() { b"null" } else { &body }).map_err(unexpected)
+        } else {
+            Err(ClientError::Refused(
+                serde_json::from_slice(&body).map_err(unexpected)?,
+            ))
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! The supervisor's HTTP API: its messages and a client.
+//!
+//! Messages that hold a secret have no `Debug`, so that they reach no log.
+
+mod client;
+mod database;
+mod name;
+mod policy;
+mod problem;
+mod requests;
+mod routes;
+mod storage;
+
+pub use client::{Client, ClientError};
+pub use database::{AwakeReason, Compute, ComputeState, Database, Logs, Origin, Sample, State, Usage};
+pub use name::{DatabaseName, READER_SUFFIX};
+pub use policy::{Activity, Bounds, Policy, PolicyChange, parse_network};
+pub use problem::{Problem, ProblemKind};
+pub use requests::{Access, Adopt, Branch, Change, Create, Failover};
+pub use reqwest::Method;
+pub use routes::{KeyPair, NodeCredentials, Route, Routes, Woken};
+pub use storage::{CopyState, Diagnosis, Finding, FindingStatus, SegmentCopy, Storage};

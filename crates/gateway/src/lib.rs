@@ -1,0 +1,1 @@
+//! One address for the writers and readers of all databases.

@@ -1,0 +1,1 @@
+//! The signed header with which a gateway passes a client on to a server.

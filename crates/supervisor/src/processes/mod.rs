@@ -1,0 +1,1 @@
+//! Computes as processes of this machine.

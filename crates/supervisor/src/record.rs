@@ -1,0 +1,30 @@
+//! The value that makes a volume a database. It is stored in the volume as JSON, so a new field needs a default.
+
+use api::{DatabaseName, Origin, Policy};
+use serde::{Deserialize, Serialize};
+use types::{PgMajor, VolumeId};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// Gateways have no route yet, because the password may still be missing, or be the original's.
+    Creating,
+    Ready,
+    Stopped,
+    Deleting,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Record {
+    /// A clone inherits the record, but is not a database until it has one with its own UUID.
+    pub volume: VolumeId,
+    pub name: DatabaseName,
+    pub stage: Stage,
+    pub postgres: PgMajor,
+    pub created_at_ms: u64,
+    pub origin: Option<Origin>,
+    pub policy: Policy,
+    pub superuser: String,
+    /// The password of the URI is derived from this number. It is 0 while an adopted database has only its own roles.
+    pub password_generation: u64,
+}

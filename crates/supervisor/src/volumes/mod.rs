@@ -1,0 +1,1 @@
+//! The databases' volumes on the storage nodes.
