@@ -397,6 +397,11 @@ impl Cluster {
         self.processes[index] = Some(child);
     }
 
+    /// Adds a flag for all later starts of nodes.
+    pub fn add_node_flag(&mut self, flag: String) {
+        self.plan.node_flags.push(flag);
+    }
+
     /// Starts one more node in a zone, and returns its index. Servers that exist do not know of it until
     /// [`Cluster::announce_nodes`].
     ///

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use deployment::{Server, capture};
+use deployment::{Binaries, Server, capture};
 use postgres::{Client, NoTls, Statement};
 use rand::RngExt;
 
@@ -63,17 +63,19 @@ impl Ledger {
     /// # Panics
     /// If pgbench fails.
     pub fn prepare(server: &Server, scale: i32) -> Ledger {
-        let mut command = Command::new(server.binaries.postgres("pgbench"));
-        command.args([
-            "--initialize",
-            "--quiet",
-            "--scale",
-            &scale.to_string(),
-            &server.uri(),
-        ]);
+        Ledger::prepare_at(&server.binaries, &server.uri(), scale)
+    }
+
+    /// Like [`Ledger::prepare`], with a URI that needs no TLS.
+    ///
+    /// # Panics
+    /// If pgbench fails.
+    pub fn prepare_at(binaries: &Binaries, uri: &str, scale: i32) -> Ledger {
+        let mut command = Command::new(binaries.postgres("pgbench"));
+        command.args(["--initialize", "--quiet", "--scale", &scale.to_string(), uri]);
         capture(&mut command).expect("pgbench -i");
         sql::execute(
-            &mut sql::connect(&server.uri()),
+            &mut sql::connect(uri),
             "CREATE TABLE ledger (session bigint, seq bigint, delta int NOT NULL, PRIMARY KEY (session, seq))",
         );
         Ledger {

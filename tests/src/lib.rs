@@ -22,6 +22,7 @@ pub mod postgres_tests;
 pub mod replica;
 pub mod sample;
 pub mod scratch;
+pub mod service;
 pub mod sql;
 pub mod status;
 pub mod volume;

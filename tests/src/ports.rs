@@ -8,7 +8,7 @@ const RANGE: u16 = 380;
 
 static NEXT: Mutex<u16> = Mutex::new(0);
 
-/// Returns the first of `count` adjacent free ports.
+/// Returns the first of `count` adjacent free ports. A port is used again only after the whole range.
 ///
 /// # Panics
 /// If the range has no such ports.
@@ -18,18 +18,11 @@ pub fn free_ports(count: u16) -> u16 {
         .and_then(|text| text.parse().ok())
         .unwrap_or(DEFAULT_BASE);
     let mut next = NEXT.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let mut candidate = base + *next;
-    loop {
-        assert!(
-            candidate + count <= base + RANGE,
-            "no {count} free ports from {base} on"
-        );
-        let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if let Some(taken) = (candidate..candidate + count).rev().find(|port| !is_free(*port)) {
-            candidate = taken + 1;
-        } else {
-            *next = candidate + count - base;
-            return candidate;
-        }
-    }
+    let is_free = |offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok();
+    let first = (*next..RANGE)
+        .chain(0..*next)
+        .find(|first| first + count <= RANGE && (*first..first + count).all(is_free))
+        .unwrap_or_else(|| panic!("no {count} free ports from {base} on"));
+    *next = first + count;
+    base + first
 }

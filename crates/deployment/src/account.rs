@@ -24,19 +24,35 @@ impl Account {
     /// # Errors
     /// If root calls this on a machine without a `postgres` user.
     pub fn for_servers() -> Result<Account> {
-        let uid = rustix::process::getuid().as_raw();
-        if uid != 0 {
-            let name = std::env::var("USER").unwrap_or_else(|_| uid.to_string());
-            return Ok(Account { name, ids: None });
+        Account::named("postgres").context("install the package postgresql-common first")
+    }
+
+    /// Returns this user for root, and the caller itself for all other users.
+    ///
+    /// # Errors
+    /// If root calls this on a machine without that user.
+    pub fn named(name: &str) -> Result<Account> {
+        if !rustix::process::getuid().is_root() {
+            return Ok(Account::caller());
         }
         let passwd = std::fs::read_to_string("/etc/passwd").context("read /etc/passwd")?;
-        let Some(ids) = find_ids(&passwd, "postgres") else {
-            bail!("there is no user postgres: install the package postgresql-common first");
+        let Some(ids) = find_ids(&passwd, name) else {
+            bail!("there is no user {name}");
         };
         Ok(Account {
-            name: "postgres".to_owned(),
+            name: name.to_owned(),
             ids: Some(ids),
         })
+    }
+
+    /// Returns the account of this process.
+    pub fn caller() -> Account {
+        let name = std::env::var("USER").unwrap_or_else(|_| rustix::process::getuid().as_raw().to_string());
+        Account { name, ids: None }
+    }
+
+    pub fn is_caller(&self) -> bool {
+        self.ids.is_none()
     }
 
     /// Returns a command that runs under this account, without input, in `/` (a directory that every user may enter).

@@ -38,13 +38,24 @@ pub struct Binaries {
     pub major: PgMajor,
     /// `postgres`, `initdb`, `pg_ctl` and the clients.
     pub postgres: PathBuf,
-    /// `quorumd` and `quorumctl`. [`Binaries::copy_to`] replaces them with copies.
+    /// This workspace's programs. [`Binaries::copy_to`] replaces them with copies.
     pub ours: PathBuf,
 }
 
 impl Binaries {
     /// The environment variable that chooses the major version for [`Binaries::locate`].
     pub const MAJOR_VARIABLE: &str = "PG_QUORUM_POSTGRES";
+
+    /// The programs that every release has.
+    pub const STORAGE_PROGRAMS: [&str; 2] = ["quorumd", "quorumctl"];
+    /// All programs of the product.
+    pub const PROGRAMS: [&str; 5] = [
+        "quorumd",
+        "quorumctl",
+        "quorum-supervisor",
+        "quorum-agent",
+        "quorum-gateway",
+    ];
 
     /// Locates the major version that the environment names, or else the distribution's.
     ///
@@ -101,8 +112,20 @@ impl Binaries {
     /// # Errors
     /// If the programs are not built, or the directory cannot be written.
     pub fn copy_to(&self, directory: &Path, account: &Account) -> Result<Binaries> {
+        self.copy(&Self::STORAGE_PROGRAMS, directory, account)
+    }
+
+    /// Like [`Binaries::copy_to`], also with the supervisor, the agent and the gateway.
+    ///
+    /// # Errors
+    /// As for [`Binaries::copy_to`].
+    pub fn copy_all_to(&self, directory: &Path, account: &Account) -> Result<Binaries> {
+        self.copy(&Self::PROGRAMS, directory, account)
+    }
+
+    fn copy(&self, programs: &[&str], directory: &Path, account: &Account) -> Result<Binaries> {
         account.create_dir(directory)?;
-        for program in ["quorumd", "quorumctl"] {
+        for program in programs {
             let built = self.ours.join(program);
             if !built.exists() {
                 bail!(

@@ -1,21 +1,23 @@
-//! Runs storage nodes and PostgreSQL servers as processes on this machine.
+//! Runs storage nodes, PostgreSQL servers, a supervisor and gateways as processes on this machine.
 //!
 //! `cargo xtask up` uses it to build a deployment for a person, and the whole-system tests to build theirs. It knows
 //! directories, command lines, pid files and settings, but nothing of the protocol between the processes.
 //!
 //! ```text
-//!   DIR/bin/quorumd, quorumctl          copies that the servers' account can reach
+//!   DIR/bin/quorumd, quorumctl, …       copies that the servers' account can reach
 //!   DIR/nodes/az1-1/ … az3-2/           quorumd.pid, quorumd.log, data/
 //!   DIR/compute/primary/                PGDATA
 //!   DIR/compute/primary.log             the server's log
 //!   DIR/pki/                            authority and certificates
 //!   DIR/run/                            Unix sockets
+//!   DIR/supervisor/, gateway/           data directories, each beside its .pid and .log
 //! ```
 
 mod account;
 mod binaries;
 mod certificates;
 mod command;
+mod daemon;
 mod installation;
 mod layout;
 mod node;
@@ -28,14 +30,16 @@ mod root;
 mod seaweedfs;
 mod server;
 mod settings;
+mod supervisor;
 
 pub use account::Account;
 pub use binaries::{Binaries, is_profile_guided, target_directory, workspace_root};
 pub use certificates::Certificates;
 pub use command::{capture, run};
+pub use daemon::Daemon;
 pub use installation::{CACHE_DIRECTORY, debian_release, distribution_major, installation_root};
 pub use layout::{DeploymentLayout, NODE_NAMES};
-pub use node::{NodeFlags, NodeProcess, six_nodes, start_embedded};
+pub use node::{NodeFlags, NodeProcess, six_nodes, start_embedded, tail};
 pub use packages::{RELEASE_TEST_DISKS, bare_root_archive, package_directory};
 pub use postgres_source::{PostgresSource, extension_source, pg_isolation_regress, pg_regress};
 pub use process::{
@@ -48,3 +52,4 @@ pub use rustix::process::Signal;
 pub use seaweedfs::{SEAWEEDFS_VERSION, seaweedfs, seaweedfs_directory};
 pub use server::{Server, ShutdownMode, StartFailed, uri_of_all};
 pub use settings::Settings;
+pub use supervisor::Supervisor;

@@ -175,7 +175,7 @@ pub fn start_embedded(
 }
 
 /// Starts a server process that outlives this one, in its own process group, with its output in a log file.
-fn spawn(command: &mut Command, log: &Path, account: &Account) -> Result<Child> {
+pub(crate) fn spawn(command: &mut Command, log: &Path, account: &Account) -> Result<Child> {
     let file = File::options()
         .create(true)
         .append(true)
@@ -223,7 +223,7 @@ fn wait_until_listening(
 }
 
 /// The last lines of a log, for an error message.
-pub(crate) fn tail(log: &Path) -> String {
+pub fn tail(log: &Path) -> String {
     const LINES: usize = 20;
     let text = fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();

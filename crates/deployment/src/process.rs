@@ -24,6 +24,8 @@ pub fn is_alive(pid: u32) -> bool {
 
 /// Whether the process is alive and its program has this name. A pid file may be older than the last reboot.
 pub fn is_alive_as(pid: u32, name: &str) -> bool {
+    // The kernel keeps 15 bytes of a name.
+    let name = name.get(..15).unwrap_or(name);
     name_and_state(pid).is_some_and(|(found, state, _)| found == name && state != 'Z' && state != 'X')
 }
 
