@@ -28,12 +28,12 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Start a PostgreSQL server on six storage nodes, creating whatever does not exist yet.
+    /// Start a PostgreSQL server on six storage nodes, a supervisor and a gateway, creating whatever does not exist yet.
     ///
     /// Also install missing system packages, build the project and install the extension. Example: cargo xtask up --dir
     /// /tmp/demo
     Up(cluster::UpOptions),
-    /// Stop the server and the nodes of a deployment.
+    /// Stop all processes of a deployment.
     Down {
         /// Stop the deployment in this directory.
         #[arg(long, default_value_os_t = cluster::default_directory())]

@@ -7,12 +7,13 @@ use deployment::{Account, Binaries, DeploymentLayout, ShutdownMode, six_nodes};
 
 use super::record::Record;
 use super::servers::{MOST_REPLICAS, server};
+use super::service;
 use crate::report;
 
-/// Stops the replicas, the writer, then the nodes.
+/// Stops the supervisor with its computes, the replicas, the writer, then the nodes.
 ///
 /// # Errors
-/// No deployment in the directory, or the server does not stop.
+/// No deployment in the directory, or a server does not stop.
 pub fn down(directory: &Path) -> Result<()> {
     let Some(record) = Record::read(directory)? else {
         bail!(
@@ -22,6 +23,7 @@ pub fn down(directory: &Path) -> Result<()> {
     };
     let directory = directory.canonicalize()?;
     let layout = DeploymentLayout::new(&directory);
+    let service_stopped = service::stop(&layout, record);
     let (binaries, account) = (Binaries::of(record.postgres), Account::for_servers()?);
     let mut servers: Vec<_> = (0..=MOST_REPLICAS)
         .map(|number| server(&layout, record, number, &binaries, &account))
@@ -38,5 +40,5 @@ pub fn down(directory: &Path) -> Result<()> {
     for node in six_nodes(&layout, record.node_port_base()) {
         node.stop();
     }
-    Ok(())
+    service_stopped
 }

@@ -1,10 +1,11 @@
-//! A deployment for manual use: six nodes and a server in one directory.
+//! A deployment for manual use: six nodes, a server, a supervisor and a gateway in one directory.
 
 mod archive;
 mod down;
 mod nodes;
 mod record;
 mod servers;
+mod service;
 mod up;
 
 pub use down::down;

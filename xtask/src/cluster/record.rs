@@ -8,6 +8,8 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use types::PgMajor;
 
+pub const DEFAULT_PORT_BASE: u16 = 15432;
+
 /// The choices that are fixed for a deployment's life.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Record {

@@ -8,17 +8,17 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use deployment::{
     Account, Binaries, Certificates, DeploymentLayout, NodeFlags, NodeProcess, Server, Settings, Signal,
-    capture, kill, six_nodes, start_embedded, uri_of_all, workspace_root,
+    Supervisor, capture, kill, six_nodes, start_embedded, uri_of_all, workspace_root,
 };
 use types::PgMajor;
 
 use super::archive;
 use super::nodes::{NodeState, answering, missing, volume_of};
-use super::record::Record;
+use super::record::{DEFAULT_PORT_BASE, Record};
 use super::servers::{MOST_REPLICAS, server};
+use super::service;
 use crate::{report, setup};
 
-const DEFAULT_PORT_BASE: u16 = 15432;
 /// How long nodes may take to open their stores, on a busy machine.
 const NODES_PATIENCE: Duration = Duration::from_secs(180);
 /// How much longer the last two of six nodes may take than the others.
@@ -70,7 +70,7 @@ pub fn up(options: &UpOptions) -> Result<()> {
     setup::build(&built)?;
     setup::install_extension(&built)?;
     let layout = DeploymentLayout::new(&directory);
-    let binaries = built.copy_to(&layout.bin(), &account)?;
+    let binaries = built.copy_all_to(&layout.bin(), &account)?;
     let nodes = six_nodes(&layout, record.node_port_base());
     if nodes.iter().any(|node| runs_another_build(node, &binaries)) {
         report::step(&format!(
@@ -107,12 +107,26 @@ pub fn up(options: &UpOptions) -> Result<()> {
     start_servers(&layout, &tools, &servers)?;
     let (writers, replicas): (Vec<Server>, Vec<Server>) =
         servers.into_iter().partition(|server| !server.is_replica());
-    print_result(
-        &layout,
-        &tools,
-        writers.first().context("no server is the writer")?,
-        &replicas,
-    )
+    let writer = writers.first().context("no server is the writer")?;
+    // This comes last, because a server creates its volume only on empty nodes.
+    let supervisor = service::start(&layout, record);
+    print_result(&layout, &tools, writer, &replicas)?;
+    if let Ok(supervisor) = &supervisor {
+        print_value("console_url", &supervisor.url());
+        print_value("gateway", &supervisor.gateway().address());
+        print_value(
+            "admin_token_file",
+            &supervisor.admin_token_file().display().to_string(),
+        );
+    }
+    print_hints(&layout.root, writer);
+    match supervisor {
+        Ok(supervisor) => print_database_hints(&supervisor),
+        Err(error) => {
+            eprintln!("warning: the server runs, but `quorumctl database` will not work: {error:#}")
+        }
+    }
+    Ok(())
 }
 
 /// Creates the directory, or opens an existing one with the ports that it was created with.
@@ -448,7 +462,6 @@ fn print_result(
             print_value("token", &token.display().to_string());
         }
     }
-    print_hints(&layout.root, server);
     Ok(())
 }
 
@@ -476,6 +489,17 @@ fn print_hints(directory: &Path, server: &Server) {
         uri = server.uri(),
         dir = directory.display(),
         pgdata = server.pgdata.display(),
+    );
+}
+
+fn print_database_hints(supervisor: &Supervisor) {
+    eprintln!(
+        "For a database that sleeps and wakes, run\n\n  \
+         {quorumctl} database create shop\n\n\
+         or open {url} and sign in with the token in {token}.",
+        quorumctl = quoted(&supervisor.binaries.quorumctl().display().to_string()),
+        url = supervisor.url(),
+        token = supervisor.admin_token_file().display(),
     );
 }
 

@@ -15,10 +15,12 @@ use crate::report;
 pub const DEFAULT_FEATURE: PgMajor = PgMajor::V15;
 /// The environment variable that tells pgrx whose headers to read.
 const PG_CONFIG_VARIABLE: &str = "PGRX_PG_CONFIG_PATH";
-pub(super) const PROGRAMS: [&str; 2] = ["quorumd", "quorumctl"];
-pub(super) const PRODUCT: [&str; 4] = [
+pub(super) const PRODUCT: [&str; 7] = [
     "--package=storage-service",
     "--package=quorumctl",
+    "--package=supervisor",
+    "--package=agent",
+    "--package=gateway",
     "--package=pg_quorum",
     "--package=workspace-hack",
 ];
@@ -45,7 +47,7 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
-/// Builds `quorumd`, `quorumctl` and the extension for this server.
+/// Builds the programs, and the extension for this server.
 ///
 /// # Errors
 /// The build fails.
@@ -53,7 +55,7 @@ pub fn build(binaries: &Binaries) -> Result<()> {
     if is_profile_guided() {
         return pgo::build(binaries);
     }
-    let mut command = cargo_build(&PRODUCT, &PROGRAMS);
+    let mut command = cargo_build(&PRODUCT, &Binaries::PROGRAMS);
     command.arg("--release");
     let library = KeptLibrary::of(binaries)?;
     if library.is_current() {

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use deployment::{Account, Binaries, capture, run, target_directory};
 
-use super::build::{PRODUCT, PROGRAMS, cargo_build, forget_old_headers, select_library};
+use super::build::{PRODUCT, cargo_build, forget_old_headers, select_library};
 use super::install_tools;
 use super::kept_library::KeptLibrary;
 use crate::report;
@@ -19,7 +19,7 @@ const PROFILE: [&str; 2] = ["--profile=pgo", "--target=host-tuple"];
 /// the code that runs once for each commit. This is in millionths.
 const HOT_SHARE: &str = "-Cllvm-args=-profile-summary-cutoff-hot=999500";
 
-/// Builds `quorumd`, `quorumctl` and the extension for this server, unless their sources are unchanged.
+/// Builds the programs, and the extension for this server, unless their sources are unchanged.
 pub(super) fn build(binaries: &Binaries) -> Result<()> {
     let library = KeptLibrary::of(binaries)?;
     if library.is_current() {
@@ -56,7 +56,7 @@ pub(super) fn build(binaries: &Binaries) -> Result<()> {
 }
 
 fn build_command(binaries: &Binaries, flags: &[&str]) -> Command {
-    let mut command = cargo_build(&[&PROFILE[..], &PRODUCT].concat(), &PROGRAMS);
+    let mut command = cargo_build(&[&PROFILE[..], &PRODUCT].concat(), &Binaries::PROGRAMS);
     select_library(&mut command, binaries);
     let others = std::env::var("RUSTFLAGS").unwrap_or_default();
     let flags: Vec<&str> = others.split_whitespace().chain(flags.iter().copied()).collect();

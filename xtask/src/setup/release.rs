@@ -9,7 +9,7 @@ use deployment::{
     Binaries, Release, as_root, capture, installation_root, run, target_directory, workspace_root,
 };
 
-use super::build::{PROGRAMS, cargo};
+use super::build::cargo;
 use crate::report;
 
 /// Installs the release with a copy of `server`, unless it is there with this minor release of PostgreSQL.
@@ -88,7 +88,7 @@ fn install(release: Release, source: &Path, built: &Path) -> Result<()> {
         .arg(built.join("libpg_quorum.so"))
         .arg(new.join(&lib).join("lib/pg_quorum.so")))?;
     run(as_root("install")?
-        .args(PROGRAMS.map(|name| built.join(name)))
+        .args(Binaries::STORAGE_PROGRAMS.map(|name| built.join(name)))
         .arg(&new))?;
     // The rename comes last, so that an interruption leaves no incomplete installation.
     run(as_root("mv")?.arg(&new).arg(&root))
