@@ -11,7 +11,7 @@ use crate::{Binaries, CACHE_DIRECTORY, PostgresSource, debian_release, target_di
 pub const RELEASE_TEST_DISKS: &str = "findmnt -ln -t ext4 -o TARGET | grep -E '/(pg_quorum|system)-tests/' | \
     while read -r disk; do umount -l \"$disk\"; done 2>/dev/null || true";
 
-/// Returns the directory with the packages of the node, the tool, and the extension for this version.
+/// Returns the directory with the packages of the programs, and of the extension for this version.
 pub fn package_directory(major: PgMajor) -> PathBuf {
     target_directory().join(format!("packages/postgresql-{major}"))
 }

@@ -1,5 +1,5 @@
 # Runs in a bare Debian without a network: the manual's commands, then checks. $1 is PostgreSQL's major version.
-set -euo pipefail
+set -Eeuo pipefail
 trap 'echo "failed: $BASH_COMMAND" >&2; tail -n 30 /downloads/*.log /var/log/postgresql/* >&2' ERR
 major=$1
 cd /downloads
@@ -7,13 +7,7 @@ export DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8
 echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false";' >/etc/apt/apt.conf.d/unattended
 echo '127.0.0.1 localhost' >/etc/hosts
 
-# systemd does not run here. For `systemctl enable --now UNIT`, this runs the unit's command as the unit's user.
-systemctl() {
-    local file=/lib/systemd/system/${3/@*/@}.service instance=${3#*@}
-    setting() { sed -n "s/%i/$instance/g; s/^$1=//p" "$file"; }
-    install -d -o "$(setting User)" -m "$(setting StateDirectoryMode)" "/var/lib/$(setting StateDirectory)"
-    runuser -u "$(setting User)" -- $(setting ExecStart) >"$3.log" 2>&1 &
-}
+source systemctl.sh
 
 query() { runuser -u postgres -- psql --cluster "$major/demo" -Atc "$1"; }
 
@@ -26,7 +20,7 @@ eventually() {
 }
 
 SECONDS=0
-source manual.sh >manual.log
+source manual-1.sh >manual.log
 echo "from apt install to the first answered query: $SECONDS s, without the downloads"
 test -z "$(type -p cc gcc clang rustc || true)"
 
@@ -39,13 +33,19 @@ query 'SELECT quorum.drop_cache()' >/dev/null
 test "$(query 'SELECT sum(n) FROM t')" = 50005000
 pg_ctlcluster "$major" demo stop
 
+source databases.sh
+
 systemctl enable --now quorumd@example
 eventually quorumctl --nodes 127.0.0.1:7110 node status >status.log 2>&1
 zgrep -q pg_upgrade /usr/share/man/man1/quorumctl-volume-upgrade.1.gz
-zgrep -q listen /usr/share/man/man1/quorumd.1.gz
+for program in quorumd quorum-supervisor quorum-gateway; do
+    zgrep -q listen "/usr/share/man/man1/$program.1.gz"
+done
 source /usr/share/bash-completion/completions/quorumctl
 complete -p quorumctl >/dev/null
 
-dpkg --purge pg-quorum-node pg-quorum-client "postgresql-$major-pg-quorum" >purge.log
+dpkg --purge pg-quorum-{node,client,supervisor,gateway} "postgresql-$major-pg-quorum" >purge.log
 test ! -e /etc/quorumd
+test ! -e /var/lib/quorum-gateway
+test -s /var/lib/quorum-supervisor/keys/admin.token
 test -d /var/lib/quorumd/embedded/az1-1/data/segments

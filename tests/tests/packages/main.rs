@@ -17,10 +17,10 @@ fn packages(major: PgMajor) -> Vec<PathBuf> {
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
-/// Returns the first commands of docs/installing.md, for this version.
-fn manual_commands(major: PgMajor) -> String {
+/// Returns a block of commands in docs/installing.md, for this version. The first has the number 1.
+fn manual_commands(number: usize, major: PgMajor) -> String {
     let manual = fs::read_to_string(workspace_root().join("docs/installing.md")).unwrap();
-    let (_, rest) = manual.split_once("```sh\n").unwrap();
+    let rest = manual.split("```sh\n").nth(number).unwrap();
     let (commands, _) = rest.split_once("```").unwrap();
     commands.replace(" 17", &format!(" {major}"))
 }
@@ -33,8 +33,15 @@ fn install_and_run(major: PgMajor) {
     let downloads = root.join("downloads");
     fs::create_dir_all(&downloads).unwrap();
     capture(Command::new("cp").args(packages(major)).arg(&downloads)).unwrap();
-    fs::write(downloads.join("manual.sh"), manual_commands(major)).unwrap();
-    fs::write(downloads.join("test.sh"), include_str!("in_bare_system.sh")).unwrap();
+    for (name, text) in [
+        ("manual-1.sh", manual_commands(1, major).as_str()),
+        ("manual-2.sh", &manual_commands(2, major)),
+        ("test.sh", include_str!("in_bare_system.sh")),
+        ("systemctl.sh", include_str!("systemctl.sh")),
+        ("databases.sh", include_str!("databases.sh")),
+    ] {
+        fs::write(downloads.join(name), text).unwrap();
+    }
     let archive = bare_root_archive(&Binaries::of(major)).unwrap();
     let mut unpack = as_root("tar").unwrap();
     capture(
@@ -47,7 +54,7 @@ fn install_and_run(major: PgMajor) {
     .unwrap();
 
     let enter = r#"ip link set lo up && mount -t proc proc "$0/proc" && mount -t tmpfs tmpfs "$0/dev/shm" &&
-        exec env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin chroot "$0" bash /downloads/test.sh "$1""#;
+        exec env -i HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin chroot "$0" bash /downloads/test.sh "$1""#;
     let mut unshare = as_root("unshare").unwrap();
     unshare.args([
         "--mount",
@@ -86,7 +93,7 @@ fn lintian_has_no_objection() {
         .flat_map(packages)
         .map(|path| (path.file_name().unwrap().to_owned(), path))
         .collect();
-    assert_eq!(by_name.len(), 5);
+    assert_eq!(by_name.len(), 7);
     let mut lintian = Command::new("lintian");
     lintian.args(["--fail-on=error,warning", "--tag-display-limit=0"]);
     let output = lintian.args(by_name.values()).output().unwrap();

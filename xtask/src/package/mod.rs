@@ -1,4 +1,4 @@
-//! `cargo xtask package`: Debian packages of the storage node, the tool and the extension.
+//! `cargo xtask package`: Debian packages of the storage node, the tool, the supervisor, the gateway and the extension.
 //!
 //! The files that are not built, such as units and maintainer scripts, are in `packaging/`.
 
@@ -58,16 +58,16 @@ pub fn prepare_test() -> Result<()> {
     bare_root::bootstrap(&[PgMajor::V15, PgMajor::V17])
 }
 
-/// Packages what has been built. Each version's directory gets all three packages that a machine needs.
+/// Packages what has been built. Each version's directory gets all packages that a machine needs.
 fn assemble(majors: &[PgMajor]) -> Result<Vec<PathBuf>> {
     setup::install_tools(&["help2man"])?;
     report::step("Assembling the packages");
     let scratch = tempfile::tempdir()?;
     let programs = Binaries::locate();
-    let (node, client) = (
-        node(&programs, scratch.path())?,
-        client(&programs, scratch.path())?,
-    );
+    let common = [node, client, supervisor, gateway]
+        .iter()
+        .map(|build| build(&programs, scratch.path()))
+        .collect::<Result<Vec<_>>>()?;
     let mut packages = Vec::new();
     for major in majors {
         let directory = package_directory(*major);
@@ -75,7 +75,10 @@ fn assemble(majors: &[PgMajor]) -> Result<Vec<PathBuf>> {
             fs::remove_dir_all(&directory).with_context(|| format!("remove {}", directory.display()))?;
         }
         fs::create_dir_all(&directory)?;
-        for package in [&node, &client, &extension(&Binaries::of(*major), scratch.path())?] {
+        for package in common
+            .iter()
+            .chain([&extension(&Binaries::of(*major), scratch.path())?])
+        {
             let copy = directory.join(package.file_name().context("a package's name")?);
             fs::copy(package, &copy)?;
             packages.push(copy);
@@ -86,18 +89,39 @@ fn assemble(majors: &[PgMajor]) -> Result<Vec<PathBuf>> {
 
 fn node(binaries: &Binaries, scratch: &Path) -> Result<PathBuf> {
     let mut draft = Draft::new(scratch, "pg-quorum-node", "node")?;
-    draft.add_binary(&binaries.quorumd(), "usr/bin/quorumd", "755")?;
+    add_program(&mut draft, binaries, "quorumd", "storage node")?;
+    draft.finish(&[])
+}
+
+fn supervisor(binaries: &Binaries, scratch: &Path) -> Result<PathBuf> {
+    let mut draft = Draft::new(scratch, "pg-quorum-supervisor", "supervisor")?;
+    add_program(&mut draft, binaries, "quorum-supervisor", "supervisor")?;
+    add_program(&mut draft, binaries, "quorum-agent", "parent of a compute")?;
+    let licenses = workspace_root().join("crates/supervisor/console/dist/licenses.txt");
+    draft.copy_into(&licenses, "usr/share/doc/pg-quorum-supervisor")?;
+    draft.finish(&[])
+}
+
+fn gateway(binaries: &Binaries, scratch: &Path) -> Result<PathBuf> {
+    let mut draft = Draft::new(scratch, "pg-quorum-gateway", "gateway")?;
+    add_program(&mut draft, binaries, "quorum-gateway", "gateway")?;
+    draft.finish(&[])
+}
+
+/// Adds a program, with a manual page from its `--help`.
+fn add_program(draft: &mut Draft, binaries: &Binaries, name: &str, role: &str) -> Result<()> {
+    let built = binaries.ours.join(name);
+    draft.add_binary(&built, &format!("usr/bin/{name}"), "755")?;
     let mut help2man = Command::new("help2man");
     help2man.args([
         "--no-info",
         "--locale=C.UTF-8",
-        "--name=storage node of pg_quorum",
+        &format!("--name={role} of pg_quorum"),
     ]);
     draft.write(
-        "usr/share/man/man1/quorumd.1",
-        capture(help2man.arg(binaries.quorumd()))?,
-    )?;
-    draft.finish(&[])
+        &format!("usr/share/man/man1/{name}.1"),
+        capture(help2man.arg(built))?,
+    )
 }
 
 fn client(binaries: &Binaries, scratch: &Path) -> Result<PathBuf> {
