@@ -40,6 +40,7 @@ mod restart;
 mod restore;
 mod rewrite;
 mod scan;
+mod serverless;
 mod setup;
 mod standby;
 mod start;
@@ -65,7 +66,7 @@ use crate::{report, setup as machine};
 #[derive(Args, Clone)]
 pub struct BenchOptions {
     /// Run these benchmarks [default: the comparison with peers, from ddl to steady]. See docs/benchmarking.md.
-    #[arg(value_parser = BENCHMARKS.map(|(name, _)| name))]
+    #[arg(value_parser = [&BENCHMARKS.map(|(name, _)| name)[..], &[SERVERLESS]].concat())]
     names: Vec<String>,
     /// Make the runs shorter and the tables smaller, and by default run only commit, commit-tmpfs and where.
     #[arg(long)]
@@ -130,6 +131,12 @@ pub struct BenchOptions {
     /// Create this many volumes in the benchmark idle-volumes.
     #[arg(long, default_value_t = 100)]
     volumes: u32,
+    /// Give the large database this size in the benchmark serverless-wake, in MB.
+    #[arg(long, default_value_t = 2000, default_value_if("quick", "true", "45"), value_parser = clap::value_parser!(u32).range(1..))]
+    wake_mb: u32,
+    /// Create this many databases in the benchmark serverless-sleepers.
+    #[arg(long, default_value_t = 200, default_value_if("quick", "true", "5"), value_parser = clap::value_parser!(u32).range(1..))]
+    sleepers: u32,
     /// Load this much in the benchmarks copy and restart-after-copy, in MB.
     #[arg(long, default_value_t = 600)]
     copy_mb: u32,
@@ -158,8 +165,10 @@ type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 /// The benchmarks that run if none is named: with `--quick`, and without.
 const QUICK: Range<usize> = 1..4;
 const USUAL: Range<usize> = 0..9;
+/// The name for all benchmarks that begin with it.
+const SERVERLESS: &str = "serverless";
 
-const BENCHMARKS: [(&str, Benchmark); 41] = [
+const BENCHMARKS: [(&str, Benchmark); 45] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -203,6 +212,10 @@ const BENCHMARKS: [(&str, Benchmark); 41] = [
     ("attach-replica", attach_replica::run),
     ("failover", failover::run),
     ("transaction-state", transaction_state::run),
+    ("serverless-create", serverless::starts::create),
+    ("serverless-gateway", serverless::gateway::run),
+    ("serverless-wake", serverless::starts::wake),
+    ("serverless-sleepers", serverless::sleepers::run),
 ];
 
 /// Runs the benchmarks.
@@ -219,7 +232,10 @@ pub fn bench(options: &BenchOptions) -> Result<()> {
     let unnamed = if options.quick { QUICK } else { USUAL };
     for (index, (name, run)) in BENCHMARKS.into_iter().enumerate() {
         if options.names.is_empty() && unnamed.contains(&index)
-            || options.names.iter().any(|chosen| chosen == name)
+            || options
+                .names
+                .iter()
+                .any(|chosen| chosen == name || chosen == SERVERLESS && name.starts_with(SERVERLESS))
         {
             for bench in &benches {
                 report::step(&format!(

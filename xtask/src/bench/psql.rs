@@ -197,8 +197,13 @@ pub fn pgbench_command(server: &Server, clients: u32, seconds: u32) -> Command {
 
 /// Runs one of pgbench's built-in scripts, with prepared statements.
 pub fn script(server: &Server, builtin: &str, clients: u32, seconds: u32) -> Result<Run> {
+    script_at(server, &server.uri(), builtin, clients, seconds)
+}
+
+/// Like [`script`], with the server's pgbench at another URI.
+pub fn script_at(server: &Server, uri: &str, builtin: &str, clients: u32, seconds: u32) -> Result<Run> {
     let mut command = pgbench_command(server, clients, seconds);
-    command.args(["--builtin", builtin, &server.uri()]);
+    command.args(["--builtin", builtin, uri]);
     let text = capture(&mut command)?;
     let after = |label: &str| {
         let rest = text.lines().find_map(|line| line.strip_prefix(label))?;

@@ -8,10 +8,10 @@ mod kept_library;
 mod packages;
 mod pgo;
 mod postgres_source;
-mod promtool;
 mod release;
 mod repository;
 mod seaweedfs;
+mod single_programs;
 mod stock_output;
 mod unpacked;
 
@@ -26,10 +26,10 @@ pub use extension::{install_extension, sql_files};
 pub use extension_packages::install_extension_packages;
 pub use packages::{install_packages, install_tools};
 pub use postgres_source::prepare_postgres_source;
-pub use promtool::install_promtool;
 pub use release::install_release;
 pub use repository::source_entries;
 pub use seaweedfs::install_seaweedfs;
+pub use single_programs::{install_pgbouncer, install_promtool};
 
 /// Installs the system packages and a stock server of this version, as far as they are missing.
 ///

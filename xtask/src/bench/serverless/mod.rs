@@ -1,0 +1,6 @@
+//! Databases of a supervisor, behind a gateway. Each part has a deployment of its own.
+
+pub mod gateway;
+mod service;
+pub mod sleepers;
+pub mod starts;
