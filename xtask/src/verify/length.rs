@@ -1,11 +1,15 @@
 //! The three lengths of a run, and what the short one leaves out.
 
+use std::path::Path;
 use std::process::Command;
+
+use anyhow::Result;
+use deployment::capture;
 
 /// How much of a suite runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Length {
-    /// For a run of all suites: every kind of fault, without [`LONG_TESTS`].
+    /// For a run of all suites: every kind of fault, without [`LONG_TESTS`] and the modules named `long`.
     Short,
     /// For suites that are named: every test.
     Normal,
@@ -74,6 +78,14 @@ const LONG_TESTS: [(&str, &str); 14] = [
 const SHORT_SEEDS: &str = "200";
 
 impl Length {
+    /// Returns the flags that leave out the modules named `long` of a test program. [`Length::pass_to`] makes them exact.
+    pub fn skipped_modules(self, program: &Path) -> Result<Vec<String>> {
+        if self != Length::Short {
+            return Ok(Vec::new());
+        }
+        Ok(skip_long(&capture(Command::new(program).arg("--list"))?))
+    }
+
     /// Passes the length to a suite's test program.
     pub fn pass_to(self, suite: &str, test: &mut Command) {
         match self {
@@ -89,5 +101,22 @@ impl Length {
                 test.env("PG_QUORUM_TEST_FULL", "1");
             }
         }
+    }
+}
+
+fn skip_long(listing: &str) -> Vec<String> {
+    let names = listing.lines().filter_map(|line| line.strip_suffix(": test"));
+    let long = names.filter(|name| name.starts_with("long::") || name.contains("::long::"));
+    long.map(|name| format!("--skip={name}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_modules_with_exactly_the_name_long_are_skipped() {
+        let listing = "long::a: test\nsleep::long::b: test\ntoo_long::c: test\nlong: test\n\n4 tests";
+        assert_eq!(skip_long(listing), ["--skip=long::a", "--skip=sleep::long::b"]);
     }
 }

@@ -18,12 +18,12 @@ use crate::setup;
 
 #[derive(Args)]
 pub struct TestOptions {
-    /// Run every test of these suites: fmt, clippy, deny, unit, or a system suite, a file in tests/tests. `model` and
-    /// `sim_protocol` are parts of `unit`, and print their figures when they are named [default: a short form of all but
-    /// `extensions`, `packages`, `upgrade` and `versions`].
+    /// Run every test of these suites: fmt, clippy, deny, web, unit, or a system suite, a file in tests/tests. `model`,
+    /// `sim_protocol` and `sim_supervisor` are parts of `unit`, and print their figures when they are named [default: a short
+    /// form of all but `console`, `drivers`, `extensions`, `packages`, `upgrade` and `versions`].
     suites: Vec<String>,
-    /// Run the system suites at full length: every round, every subset. If no suite is named, also run `packages` and
-    /// `versions`.
+    /// Run the system suites at full length: every round, every subset. If no suite is named, also run `console`, `drivers`,
+    /// `packages` and `versions`.
     #[arg(long)]
     full: bool,
     /// Run the system suites on this major version of PostgreSQL only: 15, 17 or 18 [default: the distribution's; all
@@ -59,7 +59,7 @@ pub fn test(options: &TestOptions) -> Result<ExitCode> {
     if options.seeds != Seeds::default()
         && (options.suites.is_empty() || !chosen.iter().any(Suite::takes_seeds))
     {
-        bail!("cannot use --seeds or --seed without the suite sim or sim_protocol");
+        bail!("cannot use --seeds or --seed without the suite sim, sim_protocol or sim_supervisor");
     }
     if options.full && options.suites.is_empty() && options.postgres.is_none() {
         let others = PgMajor::ALL.into_iter().filter(|other| *other != major);

@@ -19,7 +19,8 @@ use crate::{package, report, setup};
 /// The seeds of the simulations.
 #[derive(Args, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Seeds {
-    /// Run the suites `sim` and `sim_protocol` with this many seeds [default: 1000; with --full, 10000 and 100000].
+    /// Run the suites `sim`, `sim_protocol` and `sim_supervisor` with this many seeds [default for the first two: 1000;
+    /// with --full, 10000 and 100000].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     seeds: Option<u32>,
     /// Begin with this seed, to continue an earlier run [default: 1].
@@ -66,6 +67,8 @@ pub enum Suite {
     Model,
     /// The simulation of the protocol, with its figures. It is also part of `Unit`.
     ProtocolSimulation(Seeds),
+    /// The simulation of the supervisor's decisions. It is also part of `Unit`.
+    SupervisorSimulation(Seeds),
     /// A file or directory in tests/tests: whole nodes, mostly with real servers, one test at a time.
     System {
         name: String,
@@ -95,10 +98,23 @@ const SELF_CONTAINED: [&str; 2] = ["redo", SIMULATION];
 const ON_REQUEST: [&str; 2] = ["extensions", "upgrade"];
 /// System suites that use all major versions. A short run leaves them out.
 const OF_ALL_VERSIONS: [&str; 2] = ["packages", "versions"];
+/// System suites that install a browser or other languages. A short run leaves them out.
+const WITH_LARGE_TOOLS: [&str; 2] = ["console", "drivers"];
+const DRIVER_PACKAGES: [&str; 4] = [
+    "default-jdk-headless",
+    "libpostgresql-jdbc-java",
+    "python3-asyncpg",
+    "python3-psycopg",
+];
+/// A suite and one of its ignored tests. The suite `upgrade` runs it, because it needs an earlier release.
+const BORROWED_BY_UPGRADE: (&str, &str) = (
+    "replica_faults",
+    "foreign_log::a_writer_of_the_earlier_release_is_trusted_after_its_first_commit",
+);
 /// System suites that always run on the major version of the earlier releases' data.
 const OF_RELEASES: [&str; 2] = ["releases", "upgrade"];
 /// System suites that run PostgreSQL's own regression tests.
-const NEED_POSTGRES_SOURCE: [&str; 4] = ["extensions", "recovery", "redo", "regress"];
+const NEED_POSTGRES_SOURCE: [&str; 5] = ["extensions", "gateway", "recovery", "redo", "regress"];
 
 /// Returns all suites for one major version.
 pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
@@ -128,6 +144,7 @@ pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
         Suite::Unit,
         Suite::Model,
         Suite::ProtocolSimulation(seeds),
+        Suite::SupervisorSimulation(seeds),
     ];
     let directory = workspace_root().join("tests/tests");
     let entries = fs::read_dir(&directory).with_context(|| format!("read {}", directory.display()))?;
@@ -159,6 +176,7 @@ impl Suite {
             Suite::Unit => "unit",
             Suite::Model => "model",
             Suite::ProtocolSimulation(_) => "sim_protocol",
+            Suite::SupervisorSimulation(_) => "sim_supervisor",
             Suite::System { name, .. } => name,
         }
     }
@@ -166,15 +184,20 @@ impl Suite {
     pub fn takes_seeds(&self) -> bool {
         matches!(
             self,
-            Suite::ProtocolSimulation(_) | Suite::System { seeds: Some(_), .. }
+            Suite::ProtocolSimulation(_)
+                | Suite::SupervisorSimulation(_)
+                | Suite::System { seeds: Some(_), .. }
         )
     }
 
     /// Whether the suite runs when none is named.
     pub fn is_usual(&self, length: Length) -> bool {
-        !matches!(self, Suite::Model | Suite::ProtocolSimulation(_))
-            && !ON_REQUEST.contains(&self.name())
-            && (length == Length::Full || !OF_ALL_VERSIONS.contains(&self.name()))
+        !matches!(
+            self,
+            Suite::Model | Suite::ProtocolSimulation(_) | Suite::SupervisorSimulation(_)
+        ) && !ON_REQUEST.contains(&self.name())
+            && (length == Length::Full
+                || !OF_ALL_VERSIONS.contains(&self.name()) && !WITH_LARGE_TOOLS.contains(&self.name()))
     }
 
     /// Returns the suite for a further major version, if it runs there.
@@ -194,7 +217,10 @@ impl Suite {
         match self {
             Suite::Check { .. } | Suite::Optional { .. } => Stage::Checks,
             Suite::Unit | Suite::System { seeds: None, .. } => Stage::Lanes,
-            Suite::Model | Suite::ProtocolSimulation(_) | Suite::System { .. } => Stage::Background,
+            Suite::Model
+            | Suite::ProtocolSimulation(_)
+            | Suite::SupervisorSimulation(_)
+            | Suite::System { .. } => Stage::Background,
         }
     }
 
@@ -217,6 +243,7 @@ impl Suite {
         match name {
             "archive" => setup::install_seaweedfs().map(drop),
             "doctor" => setup::install_promtool(),
+            "drivers" => setup::install_tools(&DRIVER_PACKAGES),
             "extensions" => setup::install_extension_packages(|_| true),
             "packages" => package::prepare_test(),
             "upgrade" => {
@@ -271,21 +298,27 @@ impl Suite {
                 command.args(seeds.seeds.map(|_| "--skip=succession::"));
                 count_tests(self.name(), &mut command, print)
             }
+            Suite::SupervisorSimulation(seeds) => {
+                let mut command = unit_tests();
+                command.args(["--test=decisions", "--", "--nocapture"]);
+                length.pass_to(self.name(), &mut command);
+                seeds.pass_to(&mut command);
+                count_tests(self.name(), &mut command, print)
+            }
             Suite::System { name, major, seeds } => {
-                // A killed server cannot start again until it is reaped, which process 1 of a container may take seconds to do.
-                let mut command = Command::new("tini");
-                command
-                    .args(["-s", "--"])
-                    .arg(executables.0.get(name).context("cargo has built no such test")?)
-                    .current_dir(workspace_root().join("tests"))
-                    .args(["--test-threads=1", "--nocapture"]);
-                command.env("PG_QUORUM_TEST_PORT_BASE", port_base.to_string());
-                command.env(Binaries::MAJOR_VARIABLE, major.to_string());
-                length.pass_to(name, &mut command);
+                let program = executables.path(name)?;
+                let mut command = system_test(program, *major, port_base);
+                length.pass_to(name, command.args(length.skipped_modules(program)?));
                 if let Some(seeds) = seeds {
                     seeds.pass_to(&mut command);
                 }
-                count_tests(name, &mut command, print)
+                let mut tally = count_tests(name, &mut command, print)?;
+                if name == "upgrade" {
+                    let (suite, test) = BORROWED_BY_UPGRADE;
+                    let mut command = system_test(executables.path(suite)?, *major, port_base);
+                    tally.add(&count_tests(name, command.args(["--ignored", test]), print)?);
+                }
+                Ok(tally)
             }
         }
     }
@@ -301,6 +334,10 @@ impl std::fmt::Display for Suite {
 }
 
 impl Executables {
+    fn path(&self, suite: &str) -> Result<&PathBuf> {
+        self.0.get(suite).context("cargo has built no such test")
+    }
+
     /// Builds the system suites among `suites`.
     ///
     /// # Errors
@@ -309,7 +346,11 @@ impl Executables {
         let system = suites
             .iter()
             .filter(|suite| matches!(suite, Suite::System { .. }));
-        let targets: Vec<String> = system.map(|suite| format!("--test={}", suite.name())).collect();
+        let mut names: Vec<&str> = system.map(Suite::name).collect();
+        if names.contains(&"upgrade") {
+            names.push(BORROWED_BY_UPGRADE.0);
+        }
+        let targets: Vec<String> = names.iter().map(|name| format!("--test={name}")).collect();
         if targets.is_empty() {
             return Ok(Executables(BTreeMap::new()));
         }
@@ -334,6 +375,19 @@ impl Executables {
         };
         Ok(Executables(messages.lines().filter_map(executable).collect()))
     }
+}
+
+fn system_test(program: &Path, major: PgMajor, port_base: u16) -> Command {
+    // A killed server cannot start again until it is reaped, which process 1 of a container may take seconds to do.
+    let mut command = Command::new("tini");
+    command
+        .args(["-s", "--"])
+        .arg(program)
+        .current_dir(workspace_root().join("tests"))
+        .args(["--test-threads=1", "--nocapture"])
+        .env("PG_QUORUM_TEST_PORT_BASE", port_base.to_string())
+        .env(Binaries::MAJOR_VARIABLE, major.to_string());
+    command
 }
 
 fn unit_tests() -> Command {
