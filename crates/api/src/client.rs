@@ -5,13 +5,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Certificate, Method};
+use reqwest::{Certificate, Method, Url, redirect};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::Problem;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shorter than the time after which the supervisor closes an idle connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -37,6 +39,33 @@ fn read(path: &Path) -> Result<String, ClientError> {
         .map_err(|error| ClientError::Config(format!("cannot read {}: {error}", path.display())))
 }
 
+fn read_token(path: &Path) -> Result<String, ClientError> {
+    let token = read(path)?.trim().to_owned();
+    if token.is_empty() || token.contains(char::is_control) {
+        return Err(ClientError::Config(format!(
+            "invalid token in {}: expected one line",
+            path.display()
+        )));
+    }
+    Ok(token)
+}
+
+/// Returns the normal form of a supervisor's address. It may be given as `host:port`, or as a link to the console.
+///
+/// # Errors
+/// The text is not such an address.
+pub fn parse_url(text: &str) -> Result<String, ClientError> {
+    let scheme = if text.contains("://") { "" } else { "http://" };
+    match Url::parse(&format!("{scheme}{}", text.trim())) {
+        Ok(url) if ["http", "https"].contains(&url.scheme()) && !url.authority().contains('@') => {
+            Ok(url.origin().ascii_serialization() + url.path().trim_end_matches('/'))
+        }
+        _ => Err(ClientError::Config(
+            "invalid address of the supervisor: expected http://HOST:PORT or https://HOST:PORT".to_owned(),
+        )),
+    }
+}
+
 fn root_cause(error: &dyn Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
@@ -45,13 +74,16 @@ impl Client {
     /// The token is read for each request. For HTTPS, `authority` replaces the system's authorities.
     ///
     /// # Errors
-    /// The authority cannot be read.
+    /// The address is invalid, or the authority cannot be read.
     pub fn new(url: &str, token_file: &Path, authority: Option<&Path>) -> Result<Client, ClientError> {
+        let url = parse_url(url)?;
         // This fails only if a provider is set already.
         drop(rustls::crypto::ring::default_provider().install_default());
         let invalid = |error: reqwest::Error| ClientError::Config(root_cause(&error));
         let mut builder = reqwest::Client::builder()
             .no_proxy()
+            .redirect(redirect::Policy::none())
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .connect_timeout(CONNECT_TIMEOUT);
         if let Some(path) = authority {
             builder = builder
@@ -61,7 +93,7 @@ impl Client {
         }
         Ok(Client {
             http: builder.build().map_err(invalid)?,
-            url: url.trim_end_matches('/').to_owned(),
+            url,
             token_file: token_file.to_owned(),
         })
     }
@@ -99,7 +131,7 @@ impl Client {
             url: self.url.clone(),
             reason,
         };
-        let request = request.bearer_auth(read(&self.token_file)?.trim());
+        let request = request.bearer_auth(read_token(&self.token_file)?);
         let response = request
             .send()
             .await

@@ -124,3 +124,8 @@ pub struct Sample {
 pub struct Logs {
     pub lines: Vec<String>,
 }
+
+impl Logs {
+    pub const DEFAULT_LINES: u32 = 100;
+    pub const MAX_LINES: u32 = 10_000;
+}

@@ -11,7 +11,7 @@ mod requests;
 mod routes;
 mod storage;
 
-pub use client::{Client, ClientError};
+pub use client::{Client, ClientError, parse_url};
 pub use database::{AwakeReason, Compute, ComputeState, Database, Logs, Origin, Sample, State, Usage};
 pub use name::{DatabaseName, READER_SUFFIX};
 pub use policy::{Activity, Bounds, Policy, PolicyChange, parse_network};

@@ -10,9 +10,15 @@ use utoipa::ToSchema;
 pub const READER_SUFFIX: &str = "-ro";
 const MAX_BYTES: usize = 40;
 
-/// A name that is valid in a host name, after a user's name, and for a volume.
+/// A name that is valid in a host name, after a user's name, and for a volume. It is not a UUID, and does not end with `-ro`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(try_from = "String")]
+#[schema(
+    min_length = 1,
+    max_length = 40,
+    pattern = "^[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?$",
+    examples("shop")
+)]
 pub struct DatabaseName(String);
 
 impl DatabaseName {

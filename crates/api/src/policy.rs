@@ -4,12 +4,23 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use utoipa::Number;
 use utoipa::ToSchema;
+use utoipa::openapi::schema::{Object, ObjectBuilder, SchemaType, Type};
 
 use crate::Problem;
 
 const MAX_LIST_LENGTH: usize = 100;
 const MAX_PERIOD_MS: u64 = 365 * 86_400_000;
+const CPU: Bounds<f64> = Bounds {
+    min: 0.05,
+    max: 1024.0,
+};
+const MEMORY_BYTES: Bounds<u64> = Bounds {
+    min: 64 << 20,
+    max: 16 << 40,
+};
+const REPLICAS: Bounds<u32> = Bounds { min: 0, max: 15 };
 
 /// A minimum and a maximum, both inclusive.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
@@ -19,9 +30,46 @@ pub struct Bounds<T> {
 }
 
 impl<T: PartialOrd + Copy> Bounds<T> {
-    fn is_within(self, lowest: T, highest: T) -> bool {
-        [lowest, self.min, self.max, highest].is_sorted()
+    fn is_within(self, limits: Bounds<T>) -> bool {
+        [limits.min, self.min, self.max, limits.max].is_sorted()
     }
+}
+
+/// Describes optional bounds within these limits.
+fn bounds_schema(kind: Type, limits: Bounds<impl Into<Number>>, description: &str) -> Object {
+    let number = ObjectBuilder::new()
+        .schema_type(kind)
+        .minimum(Some(limits.min))
+        .maximum(Some(limits.max))
+        .build();
+    ObjectBuilder::new()
+        .schema_type(SchemaType::from_iter([Type::Object, Type::Null]))
+        .description(Some(format!("{description} `min` is not above `max`.")))
+        .property("min", number.clone())
+        .required("min")
+        .property("max", number)
+        .required("max")
+        .build()
+}
+
+fn cpu_schema() -> Object {
+    bounds_schema(Type::Number, CPU, "Cores for each compute.")
+}
+
+fn memory_schema() -> Object {
+    bounds_schema(
+        Type::Integer,
+        MEMORY_BYTES,
+        "Memory for each compute. `max` is at least 256 MB.",
+    )
+}
+
+fn replicas_schema() -> Object {
+    bounds_schema(
+        Type::Integer,
+        REPLICAS,
+        "The number of replicas while the database is awake.",
+    )
 }
 
 /// Something in a server, other than a client, that keeps its database awake.
@@ -84,14 +132,23 @@ impl Default for Policy {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyChange {
+    #[schema(schema_with = cpu_schema)]
     pub cpu: Option<Bounds<f64>>,
+    #[schema(schema_with = memory_schema)]
     pub memory_bytes: Option<Bounds<u64>>,
+    #[schema(schema_with = replicas_schema)]
     pub replicas: Option<Bounds<u32>>,
+    #[schema(maximum = 31536000000_u64)]
     pub sleep_after_ms: Option<u64>,
+    #[schema(maximum = 31536000000_u64)]
     pub scale_up_after_ms: Option<u64>,
+    #[schema(maximum = 31536000000_u64)]
     pub scale_down_after_ms: Option<u64>,
+    #[schema(max_items = 100)]
     pub allowed_networks: Option<Vec<String>>,
+    #[schema(max_items = 100)]
     pub ignored_activities: Option<Vec<Activity>>,
+    #[schema(max_items = 100)]
     pub ignored_roles: Option<Vec<String>>,
     pub is_managed: Option<bool>,
 }
@@ -121,15 +178,15 @@ impl Policy {
         let require =
             |holds: bool, message: &str| holds.then_some(()).ok_or_else(|| Problem::invalid(message));
         require(
-            self.cpu.is_within(0.05, 1024.0),
+            self.cpu.is_within(CPU),
             "invalid cpu: expected 0.05 <= min <= max <= 1024",
         )?;
         require(
-            self.memory_bytes.is_within(64 << 20, 16 << 40) && self.memory_bytes.max >= 256 << 20,
+            self.memory_bytes.is_within(MEMORY_BYTES) && self.memory_bytes.max >= 256 << 20,
             "invalid memory: expected 64MB <= min <= max <= 16TB, and a maximum of at least 256MB",
         )?;
         require(
-            self.replicas.is_within(0, 15),
+            self.replicas.is_within(REPLICAS),
             "invalid replicas: expected min <= max <= 15",
         )?;
         let periods = [

@@ -8,11 +8,11 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use tls::TlsFiles;
 
-use crate::commands::{archive, compute, doctor, failover, heal, node, pki, replica, volume, wal};
+use crate::commands::{archive, compute, database, doctor, failover, heal, node, pki, replica, volume, wal};
 use crate::invocation::Invocation;
 use crate::output::print_text;
 
-/// Show and manage pg_quorum volumes, storage nodes and computes.
+/// Show and manage pg_quorum databases, volumes, storage nodes and computes.
 #[derive(Parser, Debug)]
 #[command(
     name = "quorumctl",
@@ -49,6 +49,8 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    /// Create, branch, show and change the databases of a supervisor
+    Database(database::DatabaseCommand),
     /// List, create, show, rename, export and delete volumes
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
@@ -132,7 +134,9 @@ fn run(cli: &Cli) -> Result<bool> {
         .build()
         .context("could not start the runtime")?;
     runtime.block_on(async {
-        if let Some(volume) = &cli.volume {
+        if let Some(volume) = &cli.volume
+            && !matches!(cli.command, Command::Database(_))
+        {
             // An archived volume may no longer be on any node.
             let found = match cli.command.source().filter(|source| source.is_named()) {
                 Some(source) => source.resolve_unambiguously(&context, volume).await,
@@ -146,6 +150,7 @@ fn run(cli: &Cli) -> Result<bool> {
             context.volume = Some(found.context("--volume")?);
         }
         match &cli.command {
+            Command::Database(command) => database::run(&context, command, cli.volume.as_deref()).await,
             Command::Volume(command) => volume::run(&context, command).await,
             Command::Archive(command) => archive::run(&context, command).await,
             Command::Wal(command) => wal::run(&context, command).await,

@@ -16,6 +16,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tls::TlsFiles;
 
@@ -49,11 +50,7 @@ impl KnownNodes {
     /// # Errors
     /// The file cannot be read, or is invalid.
     pub(super) fn read(path: &Path) -> Result<KnownNodes> {
-        let text = match input::read_text(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(KnownNodes::default()),
-            text => text.with_context(|| format!("read {}", path.display()))?,
-        };
-        toml::from_str(&text).with_context(|| format!("{} cannot be used", path.display()))
+        read_defaults(path)
     }
 
     /// Writes the user's file.
@@ -61,14 +58,7 @@ impl KnownNodes {
     /// # Errors
     /// The file cannot be written.
     pub(super) fn write(&self, path: &Path) -> Result<()> {
-        let text = toml::to_string(self)?;
-        if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory).with_context(|| format!("make {}", directory.display()))?;
-        }
-        // A reader sees the old file or the new one.
-        let draft = path.with_extension(format!("{}.tmp", std::process::id()));
-        fs::write(&draft, text).with_context(|| format!("write {}", draft.display()))?;
-        fs::rename(&draft, path).with_context(|| format!("write {}", path.display()))
+        write_defaults(path, self)
     }
 
     /// Returns the TLS files for the first of the nodes that has an entry.
@@ -103,6 +93,26 @@ impl KnownNodes {
             }
         }
     }
+}
+
+/// Reads one of the user's TOML files, which may be missing.
+pub(super) fn read_defaults<T: DeserializeOwned + Default>(path: &Path) -> Result<T> {
+    let text = match input::read_text(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(T::default()),
+        text => text.with_context(|| format!("read {}", path.display()))?,
+    };
+    toml::from_str(&text).with_context(|| format!("{} cannot be used", path.display()))
+}
+
+pub(super) fn write_defaults(path: &Path, defaults: &impl Serialize) -> Result<()> {
+    let text = toml::to_string(defaults)?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory).with_context(|| format!("make {}", directory.display()))?;
+    }
+    // A reader sees the old file or the new one.
+    let draft = path.with_extension(format!("{}.tmp", std::process::id()));
+    fs::write(&draft, text).with_context(|| format!("write {}", draft.display()))?;
+    fs::rename(&draft, path).with_context(|| format!("write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 pub mod archive;
 mod clone;
 pub mod compute;
+pub mod database;
 pub mod doctor;
 mod export;
 pub mod failover;

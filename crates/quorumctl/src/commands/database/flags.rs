@@ -1,0 +1,231 @@
+//! The commands and their flags.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use api::{Change, DatabaseName, Logs, PolicyChange};
+use archive::Timestamp;
+use clap::{Args, Subcommand, value_parser};
+
+use super::policy::PolicyFlags;
+use super::supervisors::SupervisorFlags;
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example:\n  psql \"$(quorumctl database create shop --cpu 0.25:4 --sleep-after 5m)\""
+)]
+pub struct DatabaseCommand {
+    #[command(flatten)]
+    pub(super) supervisor: SupervisorFlags,
+    #[command(subcommand)]
+    pub(super) action: Action,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum Action {
+    #[command(flatten)]
+    Request(Box<Request>),
+    /// Store --supervisor and --admin-token as this user's defaults, also for --nodes if given
+    Use {
+        /// Remove the defaults for --supervisor or --nodes instead
+        #[arg(long)]
+        forget: bool,
+    },
+}
+
+#[derive(Subcommand, Debug)]
+pub enum Request {
+    /// Create a database, and print its URI
+    Create {
+        /// Up to 40 lower-case letters, digits, '_' and '-'
+        name: DatabaseName,
+        /// The major version of PostgreSQL [default: the supervisor's first installation]
+        #[arg(long, value_name = "VERSION")]
+        postgres: Option<u32>,
+        #[command(flatten)]
+        policy: PolicyFlags,
+    },
+    /// Copy a database as it is now or was at a time, and print the copy's URI
+    Branch {
+        /// The database to copy
+        original: DatabaseName,
+        /// The new database
+        name: DatabaseName,
+        /// Leave out the transactions that ended after this time, such as '2026-03-01 14:30+01' or '10 minutes ago'
+        #[arg(long)]
+        time: Option<Timestamp>,
+        #[command(flatten)]
+        policy: PolicyFlags,
+    },
+    /// Change a database's policy, parameters or access rules
+    #[command(
+        after_help = "Example:\n  quorumctl database set shop work_mem=64MB --replicas 1:3 --hba pg_hba.conf"
+    )]
+    Set(SetFlags),
+    /// Show a database's state, why it is awake, and what it has used
+    Show(Named),
+    /// List the databases
+    List,
+    /// Make an existing volume a database: the one of the same name, or --volume
+    Adopt(AdoptFlags),
+    /// Print the last lines of the logs of a database's computes
+    Logs {
+        /// The database
+        name: DatabaseName,
+        /// The number of lines
+        #[arg(long, short = 'n', default_value_t = Logs::DEFAULT_LINES)]
+        #[arg(value_parser = value_parser!(u32).range(1..=i64::from(Logs::MAX_LINES)))]
+        lines: u32,
+    },
+    /// End a database's sessions, and refuse connections until it is started
+    Stop(Named),
+    /// Start a stopped database, or wake a sleeping one
+    Start(Named),
+    /// Make another compute the database's writer
+    Failover {
+        /// The database
+        name: DatabaseName,
+        /// The new writer [default: a replica, which is started if there is none]
+        #[arg(long, value_name = "COMPUTE")]
+        to: Option<String>,
+    },
+    /// Replace the password of a database's URI, and print the new URI
+    ResetPassword(Named),
+    /// Delete a database and its data; its branches stay
+    Delete {
+        /// The database
+        name: DatabaseName,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Print a database's URI, with the password
+    Uri {
+        /// The database
+        name: DatabaseName,
+        /// Print the URI for readers
+        #[arg(long)]
+        reader: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct Named {
+    /// The database
+    pub name: DatabaseName,
+}
+
+#[derive(Args, Debug)]
+pub struct AdoptFlags {
+    /// The new database
+    pub name: DatabaseName,
+    /// A superuser of the volume [default: postgres]
+    #[arg(long, value_name = "ROLE")]
+    pub superuser: Option<String>,
+    /// Write the key that servers need to accept the gateway's connections, if they are run by hand
+    #[arg(long, value_name = "FILE")]
+    pub gateway_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub policy: PolicyFlags,
+}
+
+#[derive(Args, Debug)]
+pub struct SetFlags {
+    /// The database
+    pub name: DatabaseName,
+    /// Parameters of PostgreSQL
+    #[arg(value_name = "PARAMETER=VALUE", value_parser = parse_assignment)]
+    parameters: Vec<(String, String)>,
+    /// Return a parameter to its default; can be repeated
+    #[arg(long, value_name = "PARAMETER", value_delimiter = ',')]
+    reset: Vec<String>,
+    /// Replace pg_hba.conf with this file; - reads standard input
+    #[arg(long, value_name = "FILE")]
+    hba: Option<PathBuf>,
+    /// Replace pg_ident.conf with this file; - reads standard input
+    #[arg(long, value_name = "FILE")]
+    ident: Option<PathBuf>,
+    /// Leave parameters that need a restart for the next start, instead of restarting now
+    #[arg(long)]
+    no_restart: bool,
+    #[command(flatten)]
+    policy: PolicyFlags,
+}
+
+impl SetFlags {
+    pub fn change(&self) -> Result<Change> {
+        let assigned = self
+            .parameters
+            .iter()
+            .map(|(name, value)| (name, Some(value.clone())));
+        let mut parameters = BTreeMap::new();
+        for (name, value) in assigned.chain(self.reset.iter().map(|name| (name, None))) {
+            let earlier = parameters.insert(name.trim().to_ascii_lowercase(), value);
+            ensure!(earlier.is_none(), "the parameter {name:?} is given twice");
+        }
+        let (policy, has_file) = (self.policy.change(), self.hba.is_some() || self.ident.is_some());
+        ensure!(
+            has_file || !parameters.is_empty() || policy != PolicyChange::default(),
+            "nothing to change: expected PARAMETER=VALUE, or a flag such as --sleep-after"
+        );
+        ensure!(
+            !has_file || self.hba != self.ident,
+            "--hba and --ident must be different files"
+        );
+        Ok(Change {
+            policy,
+            parameters,
+            hba: self.hba.as_deref().map(read).transpose()?,
+            ident: self.ident.as_deref().map(read).transpose()?,
+            defer_restart: self.no_restart,
+        })
+    }
+}
+
+fn read(path: &Path) -> Result<String> {
+    let path = if path == Path::new("-") {
+        Path::new("/dev/stdin")
+    } else {
+        path
+    };
+    input::read_text(path).with_context(|| format!("could not read {}", path.display()))
+}
+
+/// Reads `name=value`, or `name = 'value'` as in `postgresql.conf`.
+fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
+    let parts = text.split_once('=').filter(|(name, _)| !name.trim().is_empty());
+    let (name, value) = parts.ok_or("expected PARAMETER=VALUE, such as work_mem=64MB")?;
+    let quoted = value
+        .trim()
+        .strip_prefix('\'')
+        .and_then(|rest| rest.strip_suffix('\''));
+    let value = match quoted {
+        Some(inner) if !inner.replace("''", "").contains('\'') => inner.replace("''", "'"),
+        _ if name.ends_with(char::is_whitespace) => value.trim().to_owned(),
+        // A blank may be part of the value, as at the end of log_line_prefix.
+        _ => value.to_owned(),
+    };
+    Ok((name.trim().to_owned(), value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assignments_are_read_from_shells_and_configuration_files() {
+        let cases = [
+            ("a=b=c", "b=c"),
+            ("a=", ""),
+            ("a=%m ", "%m "),
+            (" a = 64MB ", "64MB"),
+            ("a = 'it''s '", "it's "),
+            ("a='b', 'c'", "'b', 'c'"),
+        ];
+        for (text, value) in cases {
+            assert_eq!(parse_assignment(text), Ok(("a".into(), value.into())), "{text}");
+        }
+        assert!(parse_assignment("a").is_err() && parse_assignment("=b").is_err());
+    }
+}

@@ -1,0 +1,10 @@
+//! `quorumctl database`: requests to a supervisor. These commands do not contact the storage nodes.
+
+mod flags;
+mod policy;
+mod requests;
+mod supervisors;
+mod text;
+
+pub use flags::DatabaseCommand;
+pub use requests::run;

@@ -1,0 +1,245 @@
+//! The supervisor's answers as text for people.
+
+use api::{Access, Bounds, Compute, ComputeState, Database, Policy, Usage};
+use archive::Timestamp;
+use serde::Serialize;
+
+use crate::output::{bytes, table};
+
+/// Escapes the characters that control a terminal or the direction of text. Any client can write to a server's log.
+pub fn printable(text: &str) -> String {
+    let mut result = String::new();
+    for character in text.chars() {
+        let is_directional = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if is_directional || (character.is_control() && !matches!(character, '\n' | '\t')) {
+            result.extend(character.escape_default());
+        } else {
+            result.push(character);
+        }
+    }
+    result
+}
+
+pub fn rfc3339(time: Timestamp) -> String {
+    time.to_string().replace(' ', "T").replace("+00", "Z")
+}
+
+pub fn lines(lines: &[String]) -> String {
+    lines.iter().flat_map(|line| [line, "\n"]).collect()
+}
+
+pub fn uri(access: &Access) -> String {
+    format!("{}\n", access.uri)
+}
+
+pub fn reader_uri(access: &Access) -> String {
+    format!("{}\n", access.reader_uri)
+}
+
+pub fn state(database: &Database) -> String {
+    let writer = database
+        .computes
+        .iter()
+        .find(|compute| compute.state == ComputeState::Writer);
+    let writer = writer.map_or_else(String::new, |writer| format!(" Its writer is {}.", writer.name));
+    format!(
+        "Database {} is {}.{writer}\n",
+        database.name,
+        word(database.state)
+    ) + &problems(database)
+}
+
+pub fn changed(database: &Database) -> String {
+    format!("Changed database {}.\n", database.name) + &problems(database)
+}
+
+pub fn list(databases: &[Database]) -> String {
+    if databases.is_empty() {
+        return "There are no databases. Create one with `quorumctl database create NAME`.\n".to_owned();
+    }
+    let row = |database: &Database| {
+        let connections: u32 = database.computes.iter().map(|compute| compute.connections).sum();
+        vec![
+            database.name.to_string(),
+            word(database.state),
+            database.postgres.to_string(),
+            database.computes.len().to_string(),
+            connections.to_string(),
+            or_dash(database.usage.storage_bytes.map(bytes)),
+            or_dash(database.origin.as_ref().map(|origin| &origin.name)),
+        ]
+    };
+    let header = [
+        "NAME",
+        "STATE",
+        "POSTGRES",
+        "COMPUTES",
+        "CONNECTIONS",
+        "SIZE",
+        "BRANCH OF",
+    ];
+    table(&header, &Vec::from_iter(databases.iter().map(row)))
+}
+
+pub fn show(database: &Database) -> String {
+    let origin = database.origin.as_ref().map(|origin| match &origin.time {
+        Some(time) => format!("{} at {time}", origin.name),
+        None => origin.name.to_string(),
+    });
+    let summary = [
+        field(
+            "database",
+            [format!("{} (PostgreSQL {})", database.name, database.postgres)],
+        ),
+        field("state", [word(database.state)]),
+        field(
+            "awake because",
+            database.awake_reasons.iter().map(|reason| &reason.detail),
+        ),
+        problems(database),
+        field("warning", &database.warnings),
+        field("writer URI", [&database.uri]),
+        field("reader URI", [&database.reader_uri]),
+        field("volume", [database.volume]),
+        field("branch of", origin),
+    ];
+    let mut sections = vec![summary.concat(), policy(&database.policy), usage(&database.usage)];
+    if !database.computes.is_empty() {
+        sections.push(computes(&database.computes));
+    }
+    sections.join("\n")
+}
+
+fn problems(database: &Database) -> String {
+    field("problem", &database.problem) + &field("needs restart", commas(&database.pending_restart))
+}
+
+fn policy(policy: &Policy) -> String {
+    let networks = commas(&policy.allowed_networks).unwrap_or_else(|| "all networks".to_owned());
+    let allowed = field("clients from", [networks]);
+    if !policy.is_managed {
+        return field("servers", ["run by hand"]) + &allowed;
+    }
+    let mut replicas = range(policy.replicas, |count| count.to_string());
+    if policy.replicas.min < policy.replicas.max {
+        let (up, down) = (
+            duration(policy.scale_up_after_ms),
+            duration(policy.scale_down_after_ms),
+        );
+        replicas += &format!("; one more after {up} of load, one fewer after {down} of quiet");
+    }
+    let sleeps = match policy.sleep_after_ms {
+        0 => "never".to_owned(),
+        idle_ms => format!("after {} without use", duration(idle_ms)),
+    };
+    let activities = Vec::from_iter(policy.ignored_activities.iter().map(word));
+    [
+        field("CPU cores", [range(policy.cpu, |cores| cores.to_string())]),
+        field("memory", [range(policy.memory_bytes, bytes)]),
+        field("replicas", [replicas]),
+        field("sleeps", [sleeps]),
+        field("ignores", commas(&activities)),
+        field("ignored roles", commas(&policy.ignored_roles)),
+        allowed,
+    ]
+    .concat()
+}
+
+fn usage(usage: &Usage) -> String {
+    let gigabyte_hours = usage.memory_byte_seconds / f64::from(1 << 30) / 3600.0;
+    [
+        field(
+            "time awake",
+            [duration((usage.awake_seconds as u64).saturating_mul(1000))],
+        ),
+        field("wakes", [usage.wakes]),
+        field(
+            "used",
+            [format!(
+                "{:.1} s of CPU time, {gigabyte_hours:.3} GB-hours of memory",
+                usage.cpu_seconds
+            )],
+        ),
+        field("size", usage.storage_bytes.map(bytes)),
+    ]
+    .concat()
+}
+
+fn computes(computes: &[Compute]) -> String {
+    let row = |compute: &Compute| {
+        vec![
+            compute.name.clone(),
+            word(compute.state),
+            compute.connections.to_string(),
+            format!("{:.2}", compute.cpu_cores),
+            bytes(compute.memory_bytes),
+            or_dash(compute.lag_ms.map(|lag| format!("{lag:.0} ms"))),
+            or_dash(compute.pid),
+            or_dash(compute.port),
+        ]
+    };
+    let header = [
+        "COMPUTE",
+        "STATE",
+        "CONNECTIONS",
+        "CORES",
+        "MEMORY",
+        "LAG",
+        "PID",
+        "PORT",
+    ];
+    table(&header, &Vec::from_iter(computes.iter().map(row)))
+}
+
+/// Returns a line for each value. The first one has the label.
+fn field(label: &str, values: impl IntoIterator<Item = impl ToString>) -> String {
+    let labels = std::iter::once(label).chain(std::iter::repeat(""));
+    let rows = labels
+        .zip(values)
+        .map(|(label, value)| format!("{label:<15}{}", value.to_string()));
+    lines(&Vec::from_iter(rows))
+}
+
+/// Returns the name that a variant has in JSON.
+fn word(variant: impl Serialize) -> String {
+    serde_json::json!(variant).as_str().unwrap_or_default().to_owned()
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+fn commas(items: &[String]) -> Option<String> {
+    (!items.is_empty()).then(|| items.join(", "))
+}
+
+fn range<T: PartialEq>(bounds: Bounds<T>, format: impl Fn(T) -> String) -> String {
+    if bounds.min == bounds.max {
+        format(bounds.min)
+    } else {
+        format!("{} to {}", format(bounds.min), format(bounds.max))
+    }
+}
+
+fn duration(milliseconds: u64) -> String {
+    time::Duration::milliseconds(milliseconds.try_into().unwrap_or(i64::MAX)).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_lines_cannot_control_the_terminal() {
+        assert_eq!(
+            printable("ä\t\x1b[2J\r\u{9b}\u{202e}\n"),
+            "ä\t\\u{1b}[2J\\r\\u{9b}\\u{202e}\n"
+        );
+    }
+
+    #[test]
+    fn a_time_is_sent_exactly() {
+        let time = "2026-03-01 14:30:00.000001+01".parse().unwrap();
+        assert_eq!(rfc3339(time), "2026-03-01T13:30:00.000001Z");
+    }
+}
