@@ -42,6 +42,8 @@ static TAKEOVER_CACHE_TIME_MS: GucSetting<i32> = GucSetting::<i32>::new(150);
 static FOLLOW_WRITER: GucSetting<bool> = GucSetting::<bool>::new(true);
 static VOLUME_SETTINGS: GucSetting<bool> = GucSetting::<bool>::new(true);
 static ADVERTISE_HOST: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
+static GATEWAY_KEY_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
+static HIBERNATE_CACHE: GucSetting<bool> = GucSetting::<bool>::new(false);
 static CACHE_SIZE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
 static MIN_FREE_SPACE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
 
@@ -248,6 +250,26 @@ pub fn define() {
         GucFlags::UNIT_MB,
     );
     define_for_failovers();
+    define_for_serverless();
+}
+
+fn define_for_serverless() {
+    GucRegistry::define_string_guc(
+        c"pg_quorum.gateway_key_file",
+        c"File with the key with which gateways sign the addresses of their clients.",
+        c"If it is empty, connections through a gateway are refused. If the file is replaced, new connections use the new key.",
+        &GATEWAY_KEY_FILE,
+        GucContext::Postmaster,
+        GucFlags::default(),
+    );
+    GucRegistry::define_bool_guc(
+        c"pg_quorum.hibernate_cache",
+        c"Makes a writer's clean stop write out the local page cache and compress its table.",
+        c"The stop then waits for the disk instead of the next start, and the stopped server takes little memory in /dev/shm.",
+        &HIBERNATE_CACHE,
+        GucContext::Sighup,
+        GucFlags::default(),
+    );
 }
 
 fn define_for_failovers() {
@@ -297,6 +319,15 @@ fn define_for_failovers() {
         GucContext::Postmaster,
         GucFlags::default(),
     );
+}
+
+/// Returns `None` if this server is not behind a gateway.
+pub fn gateway_key_file() -> Option<PathBuf> {
+    file(&GATEWAY_KEY_FILE)
+}
+
+pub fn hibernate_cache() -> bool {
+    HIBERNATE_CACHE.get()
 }
 
 pub fn takeover_cache_time() -> Duration {

@@ -33,9 +33,10 @@ mod version;
 mod write;
 
 pub use compute::{
-    ComputeIdentity, DirectoryContents, ImportNote, LegacyDirectory, UnloggedFiles, become_replica,
-    become_writer, clear_force, is_forced, load_attachment, mark_tablespace, place_tripwire, request_force,
-    save_attachment, starts_as_replica, update_attachment, was_attached,
+    ComputeIdentity, DirectoryContents, ImportNote, LegacyDirectory, PRESENCE_TABLE_DIRECTORY,
+    PRESENCE_TABLE_PREFIX, UnloggedFiles, become_replica, become_writer, clear_force, is_forced,
+    load_attachment, mark_tablespace, place_tripwire, presence_table_path, request_force, save_attachment,
+    starts_as_replica, update_attachment, was_attached,
 };
 pub use create::{
     AuthMethod, Inheritance, NewDirectory, NewDirectoryError, OrdinaryDirectory, ReplicaSettings,

@@ -1,26 +1,40 @@
-//! Makes unlogged tables durable after a clean stop, as a stock server's shutdown checkpoint does.
+//! The postmaster's last work after a clean stop. It makes unlogged tables durable, as a stock server's shutdown checkpoint does.
+//! With `pg_quorum.hibernate_cache`, it also prepares the local page cache for a long pause and a quick start.
 
 use pgdata::{Failure, Layout, Result, UnloggedFiles};
 use wal::{ClusterState, ControlFile};
 
 use super::warm;
+use crate::local::presence_file;
 use crate::pg::server;
+use crate::settings;
 
 /// Runs in the postmaster, when all its children have ended.
-pub fn sync_unlogged_tables() {
-    if let Err(failure) = try_sync() {
+pub fn finish() {
+    let log_unsynced = |failure: Failure| {
         pgrx::log!("pg_quorum: unlogged tables will be empty after a restart of the machine: {failure}");
+    };
+    let control = match read_control_file() {
+        Ok(control) => control,
+        Err(failure) => return log_unsynced(failure),
+    };
+    let layout = Layout::new(&server::data_directory(), &control.facts());
+    if control.state() != ClusterState::ShutDown {
+        return;
+    }
+    if warm::is_writer_whole(&layout) {
+        UnloggedFiles::sync(&layout, control.last_checkpoint()).unwrap_or_else(log_unsynced);
+    }
+    if settings::hibernate_cache() {
+        let noted = warm::write_out_at_stop(&layout, &|text| pgrx::log!("pg_quorum: {text}"));
+        if let Err(error) = noted.and(presence_file::pack()) {
+            pgrx::log!("pg_quorum: the next start will keep no local pages: {error}");
+        }
     }
 }
 
-fn try_sync() -> Result<()> {
-    let pgdata = server::data_directory();
-    let path = pgdata.join("global/pg_control");
+fn read_control_file() -> Result<ControlFile> {
+    let path = server::data_directory().join("global/pg_control");
     let bytes = std::fs::read(&path).map_err(Failure::file("read", &path))?;
-    let control = ControlFile::parse(&bytes).map_err(|error| Failure::new(error.to_string()))?;
-    let layout = Layout::new(&pgdata, &control.facts());
-    if control.state() != ClusterState::ShutDown || !warm::is_writer_whole(&layout) {
-        return Ok(());
-    }
-    UnloggedFiles::sync(&layout, control.last_checkpoint())
+    ControlFile::parse(&bytes).map_err(|error| Failure::new(error.to_string()))
 }

@@ -149,7 +149,7 @@ pub fn attach(occasion: Occasion) {
         report_failure(failure, PgLogLevel::FATAL);
     }
     left_buffers::before_next_restart(replica_pages::save);
-    exit::after_shutdown(clean_stop::sync_unlogged_tables);
+    exit::after_shutdown(clean_stop::finish);
 }
 
 fn attach_in_any_role(occasion: Occasion) -> Result<()> {

@@ -11,6 +11,7 @@
 //! it has not reported it to any process yet. After a clean stop, the attach waits for that, because unlogged tables exist
 //! only here. After a crash, the link worker does it (`link::watching::lost_writes`), and pages come from storage meanwhile. If the
 //! write-out before it was killed, no page stays, except those of a clean stop that exist nowhere else (`local::write_out`).
+//! A clean stop may do the attach's part in advance, and record that in the note ([`write_out_at_stop`]).
 //!
 //! After a clean stop, everything is good if the server's last record is durable and is still the last one in the log:
 //! every page was written by a server whose records are all durable, and no hint bit reflects a commit that was cut.
@@ -47,6 +48,9 @@ struct Note {
     /// The number of the server's epoch. `None` for a replica.
     epoch: Option<u64>,
     file_systems: FileSystems,
+    /// Whether a write-out has passed after the last write of a clean stop. An attach replaces the note before it writes a page.
+    #[serde(default)]
+    is_written_out: bool,
     /// Whether the attach has left files of transaction state in the volume.
     #[serde(skip)]
     has_placeholders: bool,
@@ -102,6 +106,7 @@ fn write_note(layout: &Layout, number: Option<u64>) -> std::io::Result<()> {
     forget_whole();
     let note = Note {
         epoch: number,
+        is_written_out: false,
         file_systems: FileSystems::of(layout)?,
         has_placeholders: !pgdata::slru_placeholders::list(layout).is_ok_and(|found| found.is_empty()),
     };
@@ -158,6 +163,25 @@ pub fn forget_whole() {
 /// none of them can be trusted. `state` is that of the local `pg_control`. Unless it is a clean stop, the write-out is only
 /// marked as due.
 pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) -> Option<u64> {
+    check_files(layout, state, &|text| reporter.log(text))
+}
+
+/// Checks the files of a clean stop as the next attach would, which then need not wait for the disk.
+///
+/// # Errors
+/// As for [`renew_note`].
+pub fn write_out_at_stop(layout: &Layout, log: &dyn Fn(&str)) -> std::io::Result<()> {
+    match check_files(layout, ClusterState::ShutDown, log).and_then(|_| read_note()) {
+        Some(note) => Note {
+            is_written_out: true,
+            ..note
+        }
+        .save(),
+        None => Ok(()),
+    }
+}
+
+fn check_files(layout: &Layout, state: ClusterState, log: &dyn Fn(&str)) -> Option<u64> {
     let table = presence_file::table();
     let note = read_note().filter(|_| table.is_usable() && kernel::reports_lost_writes())?;
     let epoch = note.epoch?;
@@ -165,8 +189,8 @@ pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) ->
     let mut lost_with = None;
     let outcome = FileSystems::of(layout).and_then(|now| {
         let stayed = now.are_those_of(&note.file_systems);
-        if stayed && !has_crashed {
-            let result = write_out::run(&now.open(layout)?, || void_logged_pages(layout, reporter))?;
+        if stayed && !has_crashed && !note.is_written_out {
+            let result = write_out::run(&now.open(layout)?, || void_logged_pages(layout, log))?;
             if let WriteOut::Failed { errno } = result {
                 lost_with = errno;
             }
@@ -180,25 +204,25 @@ pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) ->
         }
         Ok(true) => {
             if let Err(failure) = UnloggedFiles::forget(layout) {
-                reporter.log(failure.message);
+                log(&failure.message);
             }
             write_out::failure_message(lost_with)
         }
         Ok(false) => "it is not certain that their file systems have stayed mounted".to_owned(),
         Err(error) => format!("a file system may have lost some of them: {error}"),
     };
-    reporter.log(format!("local pages are not kept: {problem}"));
+    log(&format!("local pages are not kept: {problem}"));
     forget_whole();
     None
 }
 
 /// Gives up the pages that a clean stop has left, except those that exist nowhere else.
-fn void_logged_pages(layout: &Layout, reporter: &Reporter) {
+fn void_logged_pages(layout: &Layout, log: &dyn Fn(&str)) {
     let chunks = presence_file::table().coldest_first(clock::tick());
     for chunk in chunks.filter(|chunk| !may_be_unlogged(layout, chunk.key.fork)) {
         chunk.void_at_start();
     }
-    reporter.log(write_out::KILLED_MESSAGE);
+    log(write_out::KILLED_MESSAGE);
 }
 
 /// Whether the fork may be an unlogged relation's, whose pages exist nowhere else.

@@ -1,4 +1,5 @@
-//! Refuses connections and statements while this server's data may be outdated, or it is changing its role.
+//! Refuses connections and statements while this server's data may be outdated, or it is changing its role. Also refuses
+//! connections while `pg_quorum.admission` is closed.
 //!
 //! Every refusal has the SQLSTATE 57P03. It is the only one after which libpq tries its next host (`PQconnectPoll`,
 //! fe-connect.c 15.18).
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_guard, pg_sys};
 
+use super::{activity, gateway};
 use crate::os::clock::{self, Tick};
 use crate::pg::process::listeners;
 use crate::pg::report;
@@ -59,12 +61,39 @@ unsafe extern "C-unwind" fn admit_connection(is_local: bool) {
     refuse_if_changing_role(shared);
     if !is_local {
         refuse_if_outdated(shared, PgLogLevel::FATAL);
+        if !activity::try_log_in(gateway::header()) {
+            report::fatal(
+                PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
+                "this server does not accept new connections",
+                |report| {
+                    report.set_detail(
+                        "A session has set pg_quorum.admission, because the server is about to stop.",
+                    )
+                },
+            );
+        }
     }
+}
+
+/// Whether a new client's statements would run immediately.
+pub fn is_available(shared: &SharedState) -> bool {
+    let may_be_outdated = settings::stale_reads_timeout().is_some_and(|timeout| {
+        silence_s(shared) >= timeout.as_secs() || shared.succession.is_lease_in_doubt()
+    });
+    !(may_be_outdated || shared.is_changing_role() || shared.is_stopping())
+}
+
+/// Returns how long no write quorum has answered, if that is unusually long, or else zero.
+fn silence_s(shared: &SharedState) -> u64 {
+    let since = shared.quorum_silent_since();
+    since
+        .map_or(0, |since| clock::tick().since(since) / Tick::PER_SECOND)
+        .into()
 }
 
 /// Whether [`admit_statement`] may have something to refuse. This is cheap, and raises no error.
 pub fn is_in_doubt(shared: &SharedState) -> bool {
-    is_changing_role(shared)
+    shared.is_changing_role()
         || shared.succession.is_lease_in_doubt()
         || shared.quorum_silent_since().is_some()
 }
@@ -78,12 +107,8 @@ pub unsafe extern "C-unwind" fn admit_statement() {
     }
 }
 
-fn is_changing_role(shared: &SharedState) -> bool {
-    shared.fenced() || shared.succession.is_changing_role()
-}
-
 fn refuse_if_changing_role(shared: &SharedState) {
-    if is_changing_role(shared) {
+    if shared.is_changing_role() {
         let message = match shared.is_replica() {
             true => "this replica is restarting",
             false => "this server is no longer the writer of its volume",
@@ -99,10 +124,8 @@ fn refuse_if_outdated(shared: &SharedState, level: PgLogLevel) {
     let Some(patience) = settings::stale_reads_timeout() else {
         return;
     };
-    let silence = shared
-        .quorum_silent_since()
-        .map_or(0, |since| clock::tick().since(since) / Tick::PER_SECOND);
-    let problem = if u64::from(silence) >= patience.as_secs() {
+    let silence = silence_s(shared);
+    let problem = if silence >= patience.as_secs() {
         format!("has answered for {silence} s")
     } else if !wait_for_lease(shared) {
         "has renewed the writer's lease".to_owned()

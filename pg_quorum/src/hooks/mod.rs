@@ -4,6 +4,7 @@
 //! [`start`] installs them.
 #![allow(unsafe_code)] // PostgreSQL calls with raw pointers
 
+mod activity;
 mod admission;
 mod answers;
 mod backpressure;
@@ -12,6 +13,7 @@ mod death_signal;
 mod files;
 mod full_disk;
 mod full_storage;
+mod gateway;
 mod libraries;
 mod masks;
 mod promotion;

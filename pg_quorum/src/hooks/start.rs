@@ -7,8 +7,8 @@ use pgrx::pg_guard;
 use pgrx::pg_sys;
 
 use super::{
-    admission, answers, backpressure, death_signal, files, libraries, promotion, redo, slots,
-    standby_replies, statements, upstream, utility, versions, wakeup, xact,
+    activity, admission, answers, backpressure, death_signal, files, gateway, libraries, promotion, redo,
+    slots, standby_replies, statements, upstream, utility, versions, wakeup, xact,
 };
 use crate::local::cache_files;
 use crate::local::presence_file::{self, Lifetime};
@@ -38,9 +38,11 @@ pub fn init() {
     refuse_late_load();
     report::without_backtraces();
     settings::define();
+    activity::define_settings();
     crate::link::lookups::configure();
     let later_libraries = configuration::inherit();
     settings::force();
+    gateway::prepare();
     match find() {
         Ok(patches) => {
             let _ = PATCHES.set(patches);
@@ -105,6 +107,7 @@ fn find() -> Result<Vec<Patch>, ElfError> {
     patches.extend(wakeup::find(&program)?);
     patches.extend(answers::find()?);
     patches.extend(promotion::find(&program)?);
+    patches.extend(gateway::find(&program)?);
     patches.extend(redo::find());
     patches.extend(upstream::find());
     patches.extend(standby_replies::find());
@@ -167,6 +170,7 @@ fn prepare_and_attach() {
     };
     swap();
     attach::attach(occasion);
+    shared::state().clients.restart_idle_time();
 }
 
 fn create_wakeups() {

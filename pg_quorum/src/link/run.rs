@@ -2,6 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use client::{Attachment, Transport};
@@ -29,6 +30,7 @@ use crate::shared::{self, LinkState, SharedState};
 pub fn run() {
     postmaster_death::die_with_postmaster();
     let state = shared::state();
+    state.link_pid.store(std::process::id(), Ordering::Relaxed);
     let wakeup = shared::wal_wakeup().expect("the postmaster has made the wake-ups");
     state.set_default_worker_handler(process::handler_of(libc::SIGTERM)); // before it is replaced
     process::start_signals(wakeup);

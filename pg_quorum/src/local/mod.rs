@@ -9,6 +9,7 @@ pub mod free_space;
 #[allow(unsafe_code)] // calls `md.c`
 pub mod md_files;
 pub mod orphans;
+mod packed_file;
 #[allow(unsafe_code)] // maps the presence table
 pub mod presence_file;
 #[allow(unsafe_code)] // opens and reads relations

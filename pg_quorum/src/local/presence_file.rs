@@ -19,10 +19,11 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-use pgdata::identity_of;
+use pgdata::{PRESENCE_TABLE_DIRECTORY, PRESENCE_TABLE_PREFIX, presence_table_path};
 use rustix::fs::{FlockOperation, MemfdFlags, fcntl_lock, flock, memfd_create, statfs};
 use rustix::io::retry_on_intr;
 
+use super::packed_file;
 use crate::cache::{ChunkEntry, ChunkTable, Header, Parts};
 
 /// The number of entries that the file has room for: 32 TiB of cached pages. The file is sparse, so only chunks that
@@ -46,8 +47,6 @@ const _: () = assert!(HEADER_BYTES.is_multiple_of(align_of::<Header>()));
 const _: () = assert!(OCCUPIED_AT.is_multiple_of(align_of::<AtomicU64>()));
 const _: () = assert!(ENTRIES_AT.is_multiple_of(align_of::<ChunkEntry>()));
 
-const SHARED_MEMORY: &str = "/dev/shm";
-const NAME_PREFIX: &str = "pg_quorum.";
 /// `TMPFS_MAGIC` (`linux/magic.h`).
 const TMPFS: u64 = 0x0102_1994;
 /// The room in `/dev/shm` that the entries of a new table require: enough for half a terabyte of pages, or for all
@@ -90,6 +89,7 @@ pub fn open(pgdata: &Path) -> io::Result<Lifetime> {
             (File::from(file), Lifetime::Server(error))
         }
     };
+    packed_file::unpack(&file, NOTE_AT..FILE_BYTES)?;
     let is_left = file.metadata()?.len() == FILE_BYTES as u64;
     if !is_left {
         empty(&file)?;
@@ -102,6 +102,17 @@ pub fn open(pgdata: &Path) -> io::Result<Lifetime> {
     write_text(&file, OWNER_AT, OWNER_BYTES, pgdata.as_os_str().as_bytes())?;
     let _ = MAPPED.set(Mapped { file, table });
     Ok(lifetime)
+}
+
+/// Compresses the table until the next [`open`]. Afterwards only its header is mapped, so this must be the server's last use of it.
+/// A release that cannot unpack the file finds a wrong length, and begins with an empty table.
+///
+/// # Errors
+/// There is not enough memory.
+pub fn pack() -> io::Result<()> {
+    let Mapped { file, table } = MAPPED.get().expect("the presence table is mapped");
+    let end = ENTRIES_AT + table.backed_entries() * size_of::<ChunkEntry>();
+    while_locked(|| packed_file::pack(file, NOTE_AT..end))?
 }
 
 /// Makes every block absent and removes the note. Call this only while no other process uses the table, apart from a write-out
@@ -173,15 +184,15 @@ pub fn set_note(note: &str) -> io::Result<()> {
 /// Opens the file in `/dev/shm`, and creates it if it does not exist. Its lock lasts as long as a process of the server
 /// has it open, and protects it from [`remove_abandoned`] in other servers.
 fn open_shared(pgdata: &Path) -> io::Result<File> {
-    let directory = Path::new(SHARED_MEMORY);
+    let directory = Path::new(PRESENCE_TABLE_DIRECTORY);
     if u64::try_from(statfs(directory)?.f_type) != Ok(TMPFS) {
         return Err(io::Error::new(
             ErrorKind::Unsupported,
-            format!("{SHARED_MEMORY} is not a tmpfs file system"),
+            format!("{PRESENCE_TABLE_DIRECTORY} is not a tmpfs file system"),
         ));
     }
     remove_abandoned(directory);
-    let path = directory.join(name(pgdata)?);
+    let path = presence_table_path(pgdata)?;
     loop {
         let file = OpenOptions::new()
             .read(true)
@@ -209,7 +220,7 @@ fn open_shared(pgdata: &Path) -> io::Result<File> {
                 let (free, wanted) = (free >> 20, wanted >> 20);
                 return Err(io::Error::new(
                     ErrorKind::StorageFull,
-                    format!("{SHARED_MEMORY} has {free} MB free, but {wanted} MB are needed"),
+                    format!("{PRESENCE_TABLE_DIRECTORY} has {free} MB free, but {wanted} MB are needed"),
                 ));
             }
         }
@@ -217,17 +228,15 @@ fn open_shared(pgdata: &Path) -> io::Result<File> {
     }
 }
 
-/// The file name of a data directory's table. A copy of the directory, or a new directory in its place, has a different
-/// one.
-fn name(pgdata: &Path) -> io::Result<String> {
-    let device = fs::metadata(pgdata)?.dev();
-    Ok(format!("{NAME_PREFIX}{device:x}-{}", identity_of(pgdata)?))
-}
-
 /// Removes those tables of this user whose data directory is gone and that no server has open.
 fn remove_abandoned(directory: &Path) {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    for entry in entries.filter(|entry| entry.file_name().as_bytes().starts_with(NAME_PREFIX.as_bytes())) {
+    for entry in entries.filter(|entry| {
+        entry
+            .file_name()
+            .as_bytes()
+            .starts_with(PRESENCE_TABLE_PREFIX.as_bytes())
+    }) {
         // A file that cannot be opened or locked belongs to another user, or is in use.
         let _ = remove_if_abandoned(&entry.path());
     }
@@ -244,7 +253,7 @@ fn remove_if_abandoned(path: &Path) -> io::Result<()> {
         OWNER_AT,
         OWNER_BYTES,
     )?));
-    let is_there = name(&owner).is_ok_and(|name| path.file_name() == Some(name.as_ref()));
+    let is_there = presence_table_path(&owner).is_ok_and(|table| table == path);
     if is_there { Ok(()) } else { fs::remove_file(path) }
 }
 

@@ -69,6 +69,21 @@ pub fn data_directory() -> std::path::PathBuf {
     std::path::PathBuf::from(path.to_string_lossy().into_owned())
 }
 
+/// Splits a list of SQL identifiers at its commas. Returns `None` if its syntax is invalid.
+pub fn split_identifiers(list: &CStr) -> Option<Vec<CString>> {
+    let mut text = list.to_bytes_with_nul().to_vec();
+    let mut names: *mut pg_sys::List = std::ptr::null_mut();
+    // SAFETY: the callee changes the copy in place, and makes a list of C strings within it. An empty list is null.
+    unsafe {
+        let is_valid = pg_sys::SplitIdentifierString(text.as_mut_ptr().cast(), b',' as _, &raw mut names);
+        let length = names.as_ref().map_or(0, |names| names.length as usize);
+        let name = |index| CStr::from_ptr((*(*names).elements.add(index)).ptr_value.cast()).to_owned();
+        let copies = is_valid.then(|| (0..length).map(name).collect());
+        pg_sys::list_free(names);
+        copies
+    }
+}
+
 fn c_text(text: &str) -> CString {
     CString::new(text).expect("settings contain no zero byte")
 }

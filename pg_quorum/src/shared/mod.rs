@@ -1,9 +1,10 @@
 //! The state that the server's processes share: the link's state, watermarks, page slots, counters.
 //!
-//! Everything here consists of atomics in one block of PostgreSQL's shared memory. There are no locks, so that a
+//! Everything here consists of atomics in PostgreSQL's shared memory. There are no locks, so that a
 //! process that dies at any point leaves nothing that another one would wait for. Backends wake the link worker through
 //! two eventfds and sleep on futex words.
 
+mod clients;
 mod commit_arrivals;
 mod counters;
 mod durable;
@@ -30,6 +31,7 @@ use crate::pg::process::postmaster_death;
 use crate::pg::process::worker::WorkerLatch;
 use crate::pg::session::wait_event::WaitEvent;
 
+pub use clients::{Admission, ClientCounts, ClientSlot, Clients, RoleHash};
 pub use commit_arrivals::CommitArrivals;
 pub use counters::{Counters, Histogram, add};
 pub use durable::wait_until_durable;
@@ -118,6 +120,9 @@ pub struct SharedState {
     pub volume: SharedText<40>,
     pub counters: Counters,
     pub segments: SharedSegments,
+    pub clients: Clients,
+    /// The link worker's process ID, or zero before it has started.
+    pub link_pid: AtomicU32,
     pub succession: SharedSuccession,
     pub page_slots: PageSlots,
 }
@@ -296,6 +301,11 @@ impl SharedState {
 
     pub fn fenced(&self) -> bool {
         self.link() == LinkState::Fenced
+    }
+
+    /// Whether the server is about to stop or restart, because it has lost the volume, hands it over, or takes it.
+    pub fn is_changing_role(&self) -> bool {
+        self.fenced() || self.succession.is_changing_role()
     }
 
     /// Whether waiting commits must end without an acknowledgement, because a fast shutdown without a quorum has waited

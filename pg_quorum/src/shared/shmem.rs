@@ -5,16 +5,20 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 
 use pgrx::pg_sys;
 
-use super::SharedState;
+use super::{ClientSlot, SharedState};
 
 const NAME: &std::ffi::CStr = c"pg_quorum";
+const CLIENTS_NAME: &std::ffi::CStr = c"pg_quorum clients";
 
 static STATE: AtomicPtr<SharedState> = AtomicPtr::new(null_mut());
+static CLIENT_SLOTS: AtomicPtr<ClientSlot> = AtomicPtr::new(null_mut());
 
 /// Requests the space for the block. Called in `shmem_request_hook`.
 pub fn request() {
     // SAFETY: called in the postmaster from shmem_request_hook, the place for it.
-    unsafe { pg_sys::RequestAddinShmemSpace(size_of::<SharedState>()) }
+    unsafe {
+        pg_sys::RequestAddinShmemSpace(size_of::<SharedState>() + max_children() * size_of::<ClientSlot>())
+    }
 }
 
 /// Creates the block, all zeros. Called in `shmem_startup_hook`: at the postmaster's start, and at each crash restart,
@@ -29,6 +33,23 @@ pub fn create() {
     // and plain padding, for which the kernel's zeros are valid.
     let state = unsafe { pg_sys::ShmemInitStruct(NAME.as_ptr(), size_of::<SharedState>(), &raw mut found) };
     STATE.store(state.cast(), Ordering::Release);
+    let bytes = max_children() * size_of::<ClientSlot>();
+    // SAFETY: the same, for an array of atomics.
+    let slots = unsafe { pg_sys::ShmemInitStruct(CLIENTS_NAME.as_ptr(), bytes, &raw mut found) };
+    CLIENT_SLOTS.store(slots.cast(), Ordering::Release);
+}
+
+fn max_children() -> usize {
+    // SAFETY: returns a number that is fixed before `shmem_request_hook` runs.
+    unsafe { pg_sys::MaxLivePostmasterChildren() as usize }
+}
+
+/// One slot for each possible child of the postmaster.
+pub fn client_slots() -> &'static [ClientSlot] {
+    let slots = CLIENT_SLOTS.load(Ordering::Acquire);
+    assert!(!slots.is_null(), "pg_quorum's shared memory is set up");
+    // SAFETY: `create` has allocated this many. They live as long as the block, see `state`.
+    unsafe { std::slice::from_raw_parts(slots, max_children()) }
 }
 
 const _: () = assert!(align_of::<SharedState>() <= 128);

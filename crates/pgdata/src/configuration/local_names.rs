@@ -1,6 +1,6 @@
 //! The parameters that describe a server's machine or role, and so never go to the volume.
 
-const NAMES: [&str; 24] = [
+const NAMES: [&str; 28] = [
     "cluster_name",
     "dynamic_shared_memory_type",
     "event_source",
@@ -12,10 +12,14 @@ const NAMES: [&str; 24] = [
     "log_destination",
     "log_filename",
     "logging_collector",
+    "pg_quorum.activity",
+    "pg_quorum.admission",
     "pg_quorum.advertise_host",
     "pg_quorum.cache_size",
     "pg_quorum.failover_priority",
     "pg_quorum.follow_writer",
+    "pg_quorum.hibernate_cache",
+    "pg_quorum.ignored_roles",
     "pg_quorum.min_free_space",
     "pg_quorum.nodes",
     "pg_quorum.volume",

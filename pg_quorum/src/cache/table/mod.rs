@@ -171,6 +171,11 @@ impl ChunkTable {
         self.parts.header.cached.load(Ordering::Relaxed)
     }
 
+    /// Returns how many entries have memory. Those after them have never been touched.
+    pub fn backed_entries(&self) -> usize {
+        self.parts.header.backed.load(Ordering::Relaxed) as usize
+    }
+
     /// Returns how many chunks (and extents) have an entry.
     pub fn live_entries(&self) -> u64 {
         self.parts.header.live.load(Ordering::Relaxed)

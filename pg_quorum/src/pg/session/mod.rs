@@ -1,5 +1,6 @@
-//! The state of sessions: transactions, locks, parse trees, interrupts and wait events.
+//! The state of sessions: connections, transactions, locks, parse trees, interrupts and wait events.
 
+pub mod connection;
 pub mod interrupts;
 pub mod locks;
 pub mod nodes;

@@ -14,6 +14,8 @@ pub const MAJOR: PgMajor = PgMajor::V17;
 pub const OLDEST_MINOR: u64 = 5;
 /// The settings that are forced in addition to those of all versions.
 pub const HELD_SETTINGS: &[(&str, &str)] = &[NO_SUMMARIES, NO_SLOT_SYNC, NO_DIRECT_IO];
+/// The bytes of `Port` between `remote_port` and `database_name` (libpq-be.h).
+pub const OWN_PORT_BYTES: usize = 0;
 /// `LW_VAL_EXCLUSIVE` (lwlock.c).
 pub const LOCKED_EXCLUSIVELY: u32 = 1 << 24;
 /// How many times smgr.c holds off interrupts when it calls a function that reads.

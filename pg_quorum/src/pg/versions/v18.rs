@@ -24,6 +24,8 @@ pub const HELD_SETTINGS: &[(&str, &str)] = &[
     // `copy_file_range` may fill the holes of a database that is moved.
     ("file_copy_method", "copy"),
 ];
+/// The bytes of `Port` between `remote_port` and `database_name` (libpq-be.h): `local_host`.
+pub const OWN_PORT_BYTES: usize = 64;
 /// `LW_VAL_EXCLUSIVE` (lwlock.c).
 pub const LOCKED_EXCLUSIVELY: u32 = 1 << 18;
 /// How many times smgr.c holds off interrupts when it calls a function that reads.

@@ -23,6 +23,8 @@ pub const MAJOR: PgMajor = PgMajor::V15;
 pub const OLDEST_MINOR: u64 = 13;
 /// The settings that are forced in addition to those of all versions.
 pub const HELD_SETTINGS: &[(&str, &str)] = &[];
+/// The bytes of `Port` between `remote_port` and `database_name` (libpq-be.h): `canAcceptConnections` with its padding.
+pub const OWN_PORT_BYTES: usize = 8;
 /// `LW_VAL_EXCLUSIVE` (lwlock.c).
 pub const LOCKED_EXCLUSIVELY: u32 = 1 << 24;
 /// How many times smgr.c holds off interrupts when it calls a function that reads.

@@ -1,0 +1,115 @@
+//! A backend's connection to its client.
+
+use std::ffi::{CStr, c_char, c_int};
+use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
+use std::ptr::NonNull;
+use std::time::Duration;
+
+use pgrx::pg_sys;
+use rustix::net::SocketAddrAny;
+
+use crate::pg::version;
+
+/// `SockAddr` (pqcomm.h 15.20).
+#[repr(C)]
+struct Address {
+    storage: libc::sockaddr_storage,
+    length: libc::socklen_t,
+}
+
+/// The first fields of `Port` (libpq-be.h 15.20, 17.12, 18.6), which do not depend on the options of the build.
+#[repr(C)]
+struct Port {
+    socket: c_int,
+    is_nonblocking: bool,
+    protocol: u32,
+    local: Address,
+    remote: Address,
+    remote_names: [usize; 4],
+    of_version: [u8; version::OWN_PORT_BYTES],
+    database_name: *const c_char,
+    user_name: *const c_char,
+}
+
+const _: () = assert!(std::mem::offset_of!(Port, user_name) == 328 + version::OWN_PORT_BYTES);
+
+/// `MyProcPort`, which lives as long as the process.
+#[derive(Clone, Copy)]
+pub struct Connection(NonNull<Port>);
+
+impl Connection {
+    /// Returns `None` in a process without a client.
+    pub fn current() -> Option<Connection> {
+        // SAFETY: a plain variable of this process.
+        NonNull::new(unsafe { pg_sys::MyProcPort }.cast()).map(Connection)
+    }
+
+    /// The socket, in non-blocking mode (`pq_init`, pqcomm.c 15.20).
+    pub fn socket(&self) -> BorrowedFd<'_> {
+        // SAFETY: PostgreSQL leaves the socket open until the process ends.
+        unsafe { BorrowedFd::borrow_raw(self.0.as_ref().socket) }
+    }
+
+    /// The client's address in PostgreSQL's memory, and its length.
+    pub fn client_address(self) -> (*const libc::sockaddr, libc::socklen_t) {
+        // SAFETY: the struct lives, and only this thread uses it.
+        let remote = unsafe { &self.0.as_ref().remote };
+        ((&raw const remote.storage).cast(), remote.length)
+    }
+
+    /// Replaces the address that access rules, the log and SQL see.
+    pub fn set_client_address(mut self, address: SocketAddr) {
+        let address = SocketAddrAny::from(address);
+        // SAFETY: as above. Zeros are a valid `sockaddr_storage`, and every address fits into one.
+        unsafe {
+            let remote = &mut self.0.as_mut().remote;
+            remote.storage = std::mem::zeroed();
+            remote.length = address.addr_len();
+            let storage = (&raw mut remote.storage).cast::<u8>();
+            storage.copy_from_nonoverlapping(address.as_ptr().cast(), remote.length as usize);
+        }
+    }
+
+    /// The role of the startup packet, or an empty name before that packet.
+    pub fn role(&self) -> &CStr {
+        // SAFETY: null, or a C string in `TopMemoryContext` (`ProcessStartupPacket`, postmaster.c 15.20).
+        unsafe {
+            let name = self.0.as_ref().user_name;
+            if name.is_null() { c"" } else { CStr::from_ptr(name) }
+        }
+    }
+}
+
+pub fn authentication_timeout() -> Duration {
+    // SAFETY: a plain setting.
+    Duration::from_secs(unsafe { pg_sys::AuthenticationTimeout }.unsigned_abs().into())
+}
+
+pub fn is_physical_wal_sender() -> bool {
+    // SAFETY: plain flags of this process.
+    unsafe { pg_sys::am_walsender && !pg_sys::am_db_walsender }
+}
+
+/// This process's index among the postmaster's living children. `None` for a dead-end child, which only reports that the server
+/// accepts no connection. Before the authentication, that requires [`mark_dead_end_children`].
+pub fn child_index() -> Option<usize> {
+    // SAFETY: a plain variable of this process.
+    usize::try_from(unsafe { pg_sys::MyPMChildSlot } - 1).ok()
+}
+
+/// Before 18, a dead-end child inherits the index of the child before it (`BackendStartup`, postmaster.c 15.20), and 17 has no other
+/// variable that identifies one. So this makes the postmaster clear the index after each fork. It never reads it itself.
+pub fn mark_dead_end_children() {
+    unsafe extern "C" fn in_parent() {
+        // SAFETY: plain variables. The postmaster has one thread.
+        unsafe {
+            if !pg_sys::IsUnderPostmaster {
+                pg_sys::MyPMChildSlot = 0;
+            }
+        }
+    }
+    // SAFETY: the handler only sets a variable, and the library is never unloaded.
+    let status = unsafe { libc::pthread_atfork(None, Some(in_parent), None) };
+    assert_eq!(status, 0, "a fork handler can be registered");
+}
