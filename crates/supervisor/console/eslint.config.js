@@ -1,0 +1,23 @@
+// The rules for all scripts of the repository. ESLint runs in its root directory.
+
+import js from "@eslint/js";
+import hooks from "eslint-plugin-react-hooks";
+import { defineConfig } from "eslint/config";
+import globals from "globals";
+import typescript from "typescript-eslint";
+
+export default defineConfig(
+  { ignores: ["**/dist", "**/target"] },
+  js.configs.recommended,
+  { rules: { eqeqeq: "error", "prefer-const": "error" } },
+  { files: ["**/*.{js,cjs,mjs}"], languageOptions: { globals: globals.node } },
+  {
+    files: ["**/*.{ts,tsx}"],
+    extends: [
+      typescript.configs.recommendedTypeChecked,
+      typescript.configs.strict,
+      hooks.configs["recommended-latest"],
+    ],
+    languageOptions: { parserOptions: { projectService: true } },
+  },
+);

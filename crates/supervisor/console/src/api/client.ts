@@ -1,0 +1,59 @@
+// Sends requests with the administrator's token, which only this tab keeps.
+
+const TOKEN_KEY = "token";
+const READ_TIMEOUT_MS = 30_000;
+
+/** Emits `session` after signing in or out, and `change` after a request that may have changed something. */
+export const events = new EventTarget();
+
+export const isSignedIn = () => sessionStorage.getItem(TOKEN_KEY) !== null;
+
+export const messageOf = (error: unknown) => (error instanceof Error ? error.message : String(error));
+
+export async function signIn(token: string) {
+  if (!/^[ -~]+$/.test(token) || (await send("databases", token, {})).status === 401) {
+    throw new Error("This is not the administrator's token.");
+  }
+  sessionStorage.setItem(TOKEN_KEY, token);
+  events.dispatchEvent(new Event("session"));
+}
+
+export function signOut() {
+  sessionStorage.removeItem(TOKEN_KEY);
+  events.dispatchEvent(new Event("session"));
+}
+
+export async function read<T>(path: string, controller = new AbortController()): Promise<T> {
+  const timer = setTimeout(() => controller.abort(), READ_TIMEOUT_MS);
+  try {
+    return (await (await request(path, { signal: controller.signal })).json()) as T;
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/** A change has no time limit, because a restore has none. */
+export async function change(method: "POST" | "PATCH" | "DELETE", path: string, body?: object) {
+  try {
+    await request(path, { method, body: JSON.stringify(body) });
+  } finally {
+    events.dispatchEvent(new Event("change"));
+  }
+}
+
+async function request(path: string, options: RequestInit) {
+  const response = await send(path, sessionStorage.getItem(TOKEN_KEY) ?? "", options);
+  if (response.ok) return response;
+  if (response.status === 401) signOut();
+  const problem = (await response.json().catch(() => null)) as { message?: string } | null;
+  throw new Error(problem?.message ?? `The request failed with status ${response.status}.`);
+}
+
+async function send(path: string, token: string, options: RequestInit) {
+  const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
+  try {
+    return await fetch(`v1/${path}`, { ...options, headers });
+  } catch {
+    throw new Error("The supervisor does not answer.");
+  }
+}

@@ -1,0 +1,104 @@
+// The API's messages, as crates/api defines them.
+
+export type State =
+  "creating" | "starting" | "awake" | "sleeping" | "stopped" | "failing" | "unmanaged" | "deleting";
+export type Activity = "wal_receiver" | "subscription" | "cron_job" | "autovacuum" | "unlogged_table";
+
+export interface Bounds {
+  min: number;
+  max: number;
+}
+
+export interface Policy {
+  cpu: Bounds;
+  memory_bytes: Bounds;
+  replicas: Bounds;
+  sleep_after_ms: number;
+  scale_up_after_ms: number;
+  scale_down_after_ms: number;
+  allowed_networks: string[];
+  ignored_activities: Activity[];
+  ignored_roles: string[];
+  is_managed: boolean;
+}
+
+export interface Compute {
+  name: string;
+  state: "starting" | "writer" | "replica" | "draining" | "stopping";
+  connections: number;
+  cpu_cores: number;
+  memory_bytes: number;
+  lag_ms: number | null;
+}
+
+export interface Usage {
+  awake_seconds: number;
+  cpu_seconds: number;
+  memory_byte_seconds: number;
+  wakes: number;
+  storage_bytes: number | null;
+}
+
+export interface Database {
+  name: string;
+  volume: string;
+  state: State;
+  postgres: number;
+  created_at_ms: number;
+  origin: { name: string; volume: string; time: string | null } | null;
+  policy: Policy;
+  uri: string;
+  reader_uri: string;
+  computes: Compute[];
+  awake_reasons: { kind: string; detail: string }[];
+  problem: string | null;
+  warnings: string[];
+  pending_restart: string[];
+  usage: Usage;
+}
+
+export interface Access {
+  uri: string;
+  reader_uri: string;
+}
+
+export interface Sample {
+  time_ms: number;
+  cpu_cores: number;
+  memory_bytes: number;
+  connections: number;
+  commits_per_second: number;
+  commit_latency_ms: number | null;
+  lag_ms: number | null;
+}
+
+export interface SegmentCopy {
+  node: string;
+  zone: string;
+  address: string;
+  state: "complete" | "closed" | "behind" | "healing" | "damaged" | "missing" | "unreachable";
+  detail: string | null;
+  bytes: number;
+  behind_bytes: number;
+  progress: number | null;
+}
+
+export interface Storage {
+  epoch: number;
+  has_write_quorum: boolean;
+  copies: SegmentCopy[];
+}
+
+export interface Finding {
+  check: string;
+  status: "ok" | "unknown" | "problem";
+  volume: string | null;
+  volume_name: string | null;
+  message: string;
+  remedy: string | null;
+}
+
+export interface Diagnosis {
+  checked_at_ms: number;
+  findings: Finding[];
+}

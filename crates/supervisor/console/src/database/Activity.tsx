@@ -1,0 +1,72 @@
+// A database's computes, the reasons why they run, and their usage.
+
+import type { Database, State } from "../api/messages";
+import { bytes, duration, number } from "../format";
+import { Badge, Card, Figures, Table } from "../ui/basics";
+
+const EXPLANATIONS: Record<State, string> = {
+  creating: "Being created. If that was interrupted, repeat it with the same name.",
+  starting: "The writer is starting. New connections wait for it.",
+  awake: "Nothing keeps it awake.",
+  sleeping: "It uses no CPU or memory. The next connection wakes it.",
+  stopped: "Connections are refused until you start it.",
+  failing: "It has no writer. The supervisor keeps trying to start one.",
+  unmanaged: "Its servers are run by hand. The gateway follows their failovers.",
+  deleting: "Being deleted. If that was interrupted, delete it again.",
+};
+
+export function Computes({ database: { computes, policy } }: { database: Database }) {
+  const limits = `Up to ${number(policy.cpu.max)} CPU and ${bytes(policy.memory_bytes.max)} each`;
+  return (
+    <Card title="Computes" aside={policy.is_managed && limits}>
+      {computes.length === 0 ? (
+        <p class="placeholder">The supervisor runs no compute for it.</p>
+      ) : (
+        <Table columns={["Name", "Role", "Clients", "Cores", "Memory", "Lag"]}>
+          {computes.map((compute) => (
+            <tr key={compute.name}>
+              <td>{compute.name}</td>
+              <td>
+                <Badge status={compute.state} />
+              </td>
+              <td>{number(compute.connections)}</td>
+              <td>{number(compute.cpu_cores)}</td>
+              <td>{bytes(compute.memory_bytes)}</td>
+              <td>{duration(compute.lag_ms)}</td>
+            </tr>
+          ))}
+        </Table>
+      )}
+    </Card>
+  );
+}
+
+export function Activity({ database: { state, policy, usage, awake_reasons } }: { database: Database }) {
+  const sleeps =
+    policy.sleep_after_ms > 0
+      ? `Sleeps after ${duration(policy.sleep_after_ms)} without use`
+      : "Never sleeps";
+  const figures = {
+    "Time awake": duration(usage.awake_seconds * 1000),
+    "CPU time": duration(usage.cpu_seconds * 1000),
+    Memory: `${number(usage.memory_byte_seconds / 2 ** 30 / 3600)} GB·h`,
+    Wakes: number(usage.wakes),
+  };
+  return (
+    <Card title="Usage" aside={policy.is_managed && sleeps}>
+      <Figures values={figures} />
+      {state === "awake" && awake_reasons.length > 0 ? (
+        <div>
+          <small>Why it is awake</small>
+          <ul>
+            {awake_reasons.map(({ detail }, index) => (
+              <li key={index}>{detail}</li>
+            ))}
+          </ul>
+        </div>
+      ) : (
+        <p>{EXPLANATIONS[state]}</p>
+      )}
+    </Card>
+  );
+}

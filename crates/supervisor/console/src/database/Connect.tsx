@@ -1,0 +1,54 @@
+// A database's URIs. The password is fetched only when the user asks for it.
+
+import { useState } from "preact/hooks";
+import { read } from "../api/client";
+import { useTask } from "../api/hooks";
+import type { Access, Database } from "../api/messages";
+import { Notice } from "../ui/basics";
+
+const COPIED_MS = 2000;
+
+export function Connect({ database }: { database: Database }) {
+  const [kind, setKind] = useState<keyof Access>("uri");
+  const [revealed, reveal] = useState<Access | null>(null);
+  const [isCopied, setCopied] = useState(false);
+  const task = useTask();
+  const fetchAccess = () => read<Access>(`databases/${database.name}/access`);
+  const toggle = async () => reveal(revealed ? null : await fetchAccess());
+  const copy = async () => {
+    const access = await fetchAccess();
+    try {
+      await window.navigator.clipboard.writeText(access[kind]);
+    } catch {
+      reveal(access);
+      throw new Error("The browser denies access to the clipboard. Select the URI and copy it.");
+    }
+    setCopied(true);
+    setTimeout(() => setCopied(false), COPIED_MS);
+  };
+  return (
+    <section class="card" aria-label="Connect">
+      <div class="row">
+        <div class="segmented">
+          <button aria-pressed={kind === "uri"} onClick={() => setKind("uri")}>
+            Writer
+          </button>
+          <button aria-pressed={kind === "reader_uri"} onClick={() => setKind("reader_uri")}>
+            Readers
+          </button>
+        </div>
+        <code class="uri">{(revealed ?? database)[kind]}</code>
+        <button onClick={() => task.run(toggle)}>{revealed ? "Hide password" : "Show password"}</button>
+        <button
+          class="primary copy"
+          title="Copies the URI with its password"
+          aria-live="polite"
+          onClick={() => task.run(copy)}
+        >
+          {isCopied ? "Copied" : "Copy URI"}
+        </button>
+      </div>
+      <Notice>{task.error}</Notice>
+    </section>
+  );
+}

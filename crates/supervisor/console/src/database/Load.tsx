@@ -1,0 +1,61 @@
+// The plots of a database's load, commit latency and lag.
+
+import { usePoll } from "../api/hooks";
+import type { Database, Sample } from "../api/messages";
+import { moment } from "../format";
+import { Card, Notice } from "../ui/basics";
+import { Plot } from "../ui/Plot";
+
+const INTERVAL_MS = 2000;
+/** A longer time without a sample was a sleep, which interrupts the lines. */
+const MAX_STEP_MS = 15_000;
+
+const PLOTS: { title: string; unit: string; empty?: string; value: (sample: Sample) => number | null }[] = [
+  { title: "Commits", unit: "/ s", value: (sample) => sample.commits_per_second },
+  { title: "Commit latency", unit: "ms", empty: "No commits", value: (sample) => sample.commit_latency_ms },
+  { title: "Replica lag", unit: "ms", empty: "No replicas", value: (sample) => sample.lag_ms },
+  { title: "CPU", unit: "cores", value: (sample) => sample.cpu_cores },
+  { title: "Memory", unit: "MB", value: (sample) => sample.memory_bytes / 2 ** 20 },
+  { title: "Connections", unit: "", value: (sample) => sample.connections },
+];
+
+export function Load({ database }: { database: Database }) {
+  const { data: samples, error } = usePoll<Sample[]>(`databases/${database.name}/samples`, INTERVAL_MS);
+  const points = withGaps(samples ?? []);
+  const times = points.map(({ time }) => time);
+  const last = times.at(-1);
+  const isLive = database.state === "awake" && !error;
+  return (
+    <Card title="Load" aside={last && (isLive ? "Live" : `Until ${moment(last)}`)}>
+      <Notice>{!samples && error}</Notice>
+      {!last && !isLive ? (
+        <p class="placeholder">Plots appear while the database is awake.</p>
+      ) : (
+        <div class="columns">
+          {PLOTS.map(({ value, ...plot }) => (
+            <Plot
+              key={plot.title}
+              empty="No samples yet"
+              {...plot}
+              isLive={isLive}
+              times={times}
+              values={points.map(({ sample }) => sample && value(sample))}
+            />
+          ))}
+        </div>
+      )}
+    </Card>
+  );
+}
+
+function withGaps(samples: Sample[]) {
+  const points: { time: number; sample: Sample | null }[] = [];
+  for (const sample of samples) {
+    const previous = points.at(-1)?.time ?? sample.time_ms;
+    if (sample.time_ms - previous > MAX_STEP_MS) points.push({ time: previous + 1, sample: null });
+    // The supervisor's clock may have been set back.
+    if (sample.time_ms < previous) points.length = 0;
+    points.push({ time: sample.time_ms, sample });
+  }
+  return points;
+}

@@ -1,0 +1,61 @@
+// Changes of a database's policy, parameters and password, and its deletion.
+
+import { useState } from "preact/hooks";
+import { change } from "../api/client";
+import type { Database } from "../api/messages";
+import { Card } from "../ui/basics";
+import { Checkbox, Field, Form, text } from "../ui/forms";
+import type { DialogName } from "./dialogs";
+import { PolicyFields, readChange } from "./policy";
+
+export function Settings({ database, open }: { database: Database; open: (dialog: DialogName) => void }) {
+  const path = `databases/${database.name}`;
+  // The form does not follow the polls, so that nothing changes while the user types.
+  const [saved, setSaved] = useState(database.policy);
+  const savePolicy = async (form: FormData) => {
+    const policy = readChange(form, saved);
+    await change("PATCH", path, { policy, defer_restart: true });
+    setSaved({ ...saved, ...policy });
+  };
+  const setParameter = (form: FormData) =>
+    change("PATCH", path, {
+      parameters: { [text(form, "parameter").trim()]: text(form, "value") || null },
+      defer_restart: !form.has("restart"),
+    });
+  return (
+    <>
+      <Card title="Policy" aside="CPU and memory are for each compute">
+        <Form action="Save policy" done="Saved." onSubmit={savePolicy}>
+          <PolicyFields policy={saved} />
+        </Form>
+      </Card>
+      {database.policy.is_managed && (
+        <Card title="PostgreSQL parameters">
+          <Form action="Set parameter" done="Saved." onSubmit={setParameter}>
+            <div class="pair">
+              <Field label="Parameter" name="parameter" hint="For example, work_mem." required />
+              <Field label="Value" name="value" hint="Leave it empty to return to the default." />
+            </div>
+            <Checkbox label="Restart now if the parameter needs it, which ends all sessions" name="restart" />
+          </Form>
+        </Card>
+      )}
+      <div class="pair">
+        <Card title="Password">
+          <p class="muted">Replace the password in this database's URIs.</p>
+          <button disabled={!database.policy.is_managed} onClick={() => open("password")}>
+            Reset password
+          </button>
+        </Card>
+        <Card title="Deletion">
+          <p class="muted">
+            Delete volume <code>{database.volume}</code>.
+          </p>
+          <button class="danger" onClick={() => open("delete")}>
+            Delete database
+          </button>
+        </Card>
+      </div>
+    </>
+  );
+}

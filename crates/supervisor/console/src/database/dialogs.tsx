@@ -1,0 +1,187 @@
+// The actions that need input or a confirmation.
+
+import { useState } from "preact/hooks";
+import { change } from "../api/client";
+import type { Database } from "../api/messages";
+import { link } from "../tree";
+import { Dialog, Field, text } from "../ui/forms";
+import { CapacityFields, readCapacity } from "./policy";
+
+interface Props {
+  database: Database;
+  databases: Database[];
+  onClose: () => void;
+}
+
+export const DIALOGS = {
+  branch: BranchDialog,
+  restore: RestoreDialog,
+  failover: FailoverDialog,
+  stop: StopDialog,
+  password: PasswordDialog,
+  delete: DeleteDialog,
+};
+export type DialogName = keyof typeof DIALOGS;
+
+function NameField() {
+  return <Field label="Name" name="name" hint="Up to 40 lower-case letters, digits, _ and -." required />;
+}
+
+/** Creates the database that the form names, and shows it. */
+async function create(path: string, form: FormData, databases: Database[], body: object = {}) {
+  const name = text(form, "name").trim();
+  // The API would take this for a repetition, and return the existing database.
+  if (databases.some((other) => other.name === name && other.state !== "creating")) {
+    throw new Error(`A database named ${name} already exists.`);
+  }
+  await change("POST", path, { name, ...body });
+  location.hash = link({ name });
+}
+
+export function CreateDialog({ databases, onClose }: Omit<Props, "database">) {
+  const submit = (form: FormData) =>
+    create("databases", form, databases, {
+      policy: readCapacity(form),
+      postgres: Number(text(form, "postgres")) || null,
+    });
+  return (
+    <Dialog title="New database" action="Create" onSubmit={submit} onClose={onClose}>
+      <NameField />
+      <details>
+        <summary>Version and capacity</summary>
+        <div class="stack">
+          <small>Empty fields get the defaults. You can change the capacity later.</small>
+          <Field label="Major version of PostgreSQL" name="postgres" type="number" min={1} />
+          <CapacityFields />
+        </div>
+      </details>
+    </Dialog>
+  );
+}
+
+function BranchDialog({ database: { name }, databases, onClose }: Props) {
+  const submit = (form: FormData) => create(`databases/${name}/branches`, form, databases);
+  return (
+    <Dialog title={`Branch ${name}`} action="Create branch" onSubmit={submit} onClose={onClose}>
+      <p>
+        A branch is a new database with the present data and its own password. Changes to either do not affect
+        the other.
+      </p>
+      <NameField />
+    </Dialog>
+  );
+}
+
+/** Returns the present time as the value of a `datetime-local` input. */
+function localNow() {
+  return new Date(Date.now() - new Date().getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+}
+
+function RestoreDialog({ database: { name }, databases, onClose }: Props) {
+  const [initial] = useState(localNow);
+  const [local, setLocal] = useState(initial);
+  const time = Number.isNaN(Date.parse(local)) ? null : new Date(local).toISOString();
+  const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  const hint = time
+    ? `In your time zone (${zone}). This is ${time.slice(0, 19).replace("T", " ")} UTC.`
+    : "Enter a date and a time.";
+  const submit = (form: FormData) => create(`databases/${name}/branches`, form, databases, { time });
+  return (
+    <Dialog
+      title={`Restore ${name} to a time`}
+      action="Restore"
+      isDisabled={!time}
+      onSubmit={submit}
+      onClose={onClose}
+    >
+      <p>
+        This creates a new database with the data as it was then. <strong>{name}</strong> does not change.
+      </p>
+      <NameField />
+      <Field
+        label="Time"
+        hint={hint}
+        type="datetime-local"
+        step={1}
+        defaultValue={initial}
+        onInput={(event) => setLocal(event.currentTarget.value)}
+      />
+    </Dialog>
+  );
+}
+
+function FailoverDialog({ database: { name, computes }, onClose }: Props) {
+  const [replicas] = useState(computes.filter(({ state }) => state === "replica"));
+  const submit = (form: FormData) =>
+    change("POST", `databases/${name}/failover`, { to: text(form, "to") || null });
+  return (
+    <Dialog title={`Fail over ${name}`} action="Fail over" onSubmit={submit} onClose={onClose}>
+      <p>
+        Another compute becomes the writer. Open sessions end, and new connections wait for it. The URI stays
+        the same, and no commit is lost.
+      </p>
+      <label class="field">
+        New writer
+        <select name="to">
+          <option value="">{replicas.length > 0 ? "Any replica" : "A new replica"}</option>
+          {replicas.map(({ name }) => (
+            <option key={name}>{name}</option>
+          ))}
+        </select>
+      </label>
+    </Dialog>
+  );
+}
+
+function StopDialog({ database: { name, policy }, onClose }: Props) {
+  const submit = () => change("POST", `databases/${name}/stop`);
+  return (
+    <Dialog title={`Stop ${name}`} action="Stop" isDangerous onSubmit={submit} onClose={onClose}>
+      <p>
+        {policy.is_managed && "All sessions end."} The gateway refuses connections until you start the
+        database again. Its data stays.
+      </p>
+    </Dialog>
+  );
+}
+
+function PasswordDialog({ database, onClose }: Props) {
+  const submit = async () => {
+    await change("POST", `databases/${database.name}/password`);
+    location.hash = link(database);
+  };
+  return (
+    <Dialog
+      title={`Reset the password of ${database.name}`}
+      action="Reset password"
+      isDangerous
+      onSubmit={submit}
+      onClose={onClose}
+    >
+      <p>Open sessions go on, but new connections need the new URI.</p>
+    </Dialog>
+  );
+}
+
+function DeleteDialog({ database: { name }, onClose }: Props) {
+  const [typed, setTyped] = useState("");
+  const submit = async () => {
+    await change("DELETE", `databases/${name}`);
+    location.hash = "#/";
+  };
+  return (
+    <Dialog
+      title={`Delete ${name}`}
+      action="Delete"
+      isDangerous
+      isDisabled={typed.trim() !== name}
+      onSubmit={submit}
+      onClose={onClose}
+    >
+      <p>
+        This deletes all copies of its data from the storage nodes, and cannot be undone. Its branches stay.
+      </p>
+      <Field label={`Type “${name}” to confirm`} onInput={(event) => setTyped(event.currentTarget.value)} />
+    </Dialog>
+  );
+}

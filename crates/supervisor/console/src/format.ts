@@ -1,0 +1,33 @@
+// Numbers and times for people. An unknown value is a dash.
+
+export const DASH = "–";
+
+const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const tenths = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+const hundredths = new Intl.NumberFormat("en", { maximumFractionDigits: 2 });
+
+export const number = (value: number) =>
+  (value >= 100 ? whole : value >= 10 ? tenths : hundredths).format(value);
+
+export function bytes(value: number | null) {
+  if (value === null) return DASH;
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(value, 1)) / 10));
+  return `${number(value / 1024 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
+export function duration(ms: number | null) {
+  if (ms === null) return DASH;
+  const units = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000, s: 1000 });
+  const [unit, size] = units.find(([, size]) => ms >= size) ?? ["ms", 1];
+  return `${number(ms / size)} ${unit}`;
+}
+
+export const clock = (ms: number) => new Date(ms).toLocaleTimeString("en-GB");
+
+export function moment(time: number | string) {
+  const date = new Date(time);
+  if (Number.isNaN(date.getTime())) return String(time);
+  return date.toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long" });
+}
+
+export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);

@@ -1,0 +1,119 @@
+// One database: its heading, its actions and its tabs.
+
+import { useState } from "preact/hooks";
+import { change } from "../api/client";
+import { useTask } from "../api/hooks";
+import type { Database, Finding } from "../api/messages";
+import { Activity, Computes } from "../database/Activity";
+import { Connect } from "../database/Connect";
+import { Copies } from "../database/Copies";
+import { DIALOGS, type DialogName } from "../database/dialogs";
+import { Load } from "../database/Load";
+import { Logs } from "../database/Logs";
+import { Settings } from "../database/Settings";
+import { capitalize, moment } from "../format";
+import { link, tree } from "../tree";
+import { Badge, Card, Notice, Title } from "../ui/basics";
+import { DatabaseTable } from "./Databases";
+import { Findings } from "./Health";
+
+const TABS = ["overview", "logs", "settings"];
+
+interface Props {
+  database: Database;
+  databases: Database[];
+  findings: Finding[];
+  tab?: string;
+}
+
+export function DatabasePage(props: Props) {
+  const { database, databases } = props;
+  const { name, state, policy, pending_restart } = database;
+  const [dialog, open] = useState<DialogName | null>(null);
+  const starting = useTask();
+  const start = () => starting.run(() => change("POST", `databases/${name}/start`));
+  const tab = TABS.find((tab) => tab === props.tab) ?? "overview";
+  const Dialog = dialog && DIALOGS[dialog];
+  return (
+    <>
+      <header class="heading">
+        <div>
+          <div class="row">
+            <Title>{name}</Title>
+            <Badge status={state} />
+          </div>
+          <p class="muted">
+            PostgreSQL {database.postgres} · <Origin {...props} />
+          </p>
+        </div>
+        <fieldset class="row" aria-label="Actions" disabled={state === "creating" || state === "deleting"}>
+          <button onClick={() => open("branch")}>Branch</button>
+          <button onClick={() => open("restore")}>Restore</button>
+          {policy.is_managed && (
+            <button disabled={state !== "awake"} onClick={() => open("failover")}>
+              Fail over
+            </button>
+          )}
+          {state !== "stopped" && <button onClick={() => open("stop")}>Stop</button>}
+          {(state === "stopped" || state === "sleeping") && (
+            <button class="primary" aria-busy={starting.isBusy} onClick={start}>
+              {state === "stopped" ? "Start" : "Wake"}
+            </button>
+          )}
+        </fieldset>
+      </header>
+      <nav class="tabs" aria-label="Database">
+        {TABS.map((each) => (
+          <a key={each} href={`${link(database)}/${each}`} aria-current={each === tab && "page"}>
+            {capitalize(each)}
+          </a>
+        ))}
+      </nav>
+      <Notice>{database.problem ?? (state !== "awake" && starting.error)}</Notice>
+      {pending_restart.length > 0 && (
+        <Notice tone="busy">These parameters change at the next start: {pending_restart.join(", ")}</Notice>
+      )}
+      {tab === "overview" && <Overview {...props} />}
+      {tab === "logs" && <Logs database={database} />}
+      {tab === "settings" && <Settings database={database} open={open} />}
+      {Dialog && <Dialog database={database} databases={databases} onClose={() => open(null)} />}
+    </>
+  );
+}
+
+function Origin({ database: { origin, created_at_ms }, databases }: Props) {
+  if (!origin) return <>created {moment(created_at_ms)}</>;
+  const original = databases.find(({ volume }) => volume === origin.volume);
+  return (
+    <>
+      branch of {original ? <a href={link(original)}>{original.name}</a> : `${origin.name} (deleted)`} as of{" "}
+      {moment(origin.time ?? created_at_ms)}
+    </>
+  );
+}
+
+function Overview({ database, databases, findings }: Props) {
+  const branches = tree(databases, database);
+  return (
+    <>
+      <Connect database={database} />
+      {database.policy.is_managed && <Load database={database} />}
+      <Copies database={database} />
+      <div class="pair">
+        <Computes database={database} />
+        <Activity database={database} />
+      </div>
+      {database.warnings.map((warning) => (
+        <Notice key={warning} tone="warn">
+          {warning}
+        </Notice>
+      ))}
+      {branches.length > 0 && (
+        <Card title="Branches">
+          <DatabaseTable rows={branches} />
+        </Card>
+      )}
+      <Findings title="Findings" findings={findings.filter(({ volume }) => volume === database.volume)} />
+    </>
+  );
+}

@@ -1,0 +1,102 @@
+// The list of all databases.
+
+import { useState } from "preact/hooks";
+import type { Compute, Database, Finding } from "../api/messages";
+import { CreateDialog } from "../database/dialogs";
+import { DASH, bytes, duration, number } from "../format";
+import { type Row, link, tree } from "../tree";
+import { Badge, Card, Figures, Indent, Notice, Table, Title } from "../ui/basics";
+
+const total = (computes: Compute[], key: "connections" | "cpu_cores" | "memory_bytes") =>
+  computes.reduce((sum, compute) => sum + compute[key], 0);
+
+export function Databases({ databases, findings }: { databases: Database[]; findings: Finding[] }) {
+  const [isCreating, setCreating] = useState(false);
+  const create = (
+    <button class="primary" onClick={() => setCreating(true)}>
+      New database
+    </button>
+  );
+  return (
+    <>
+      <header class="heading">
+        <Title>Databases</Title>
+        {databases.length > 0 && create}
+      </header>
+      {findings.some(({ check }) => check === "nodes" || check === "copies") && (
+        <Notice tone="warn">
+          The storage needs attention. <a href="#/health">Show the findings</a>
+        </Notice>
+      )}
+      {databases.length > 0 ? (
+        <List databases={databases} />
+      ) : (
+        <div class="card empty">
+          <img src="icon.svg" alt="" />
+          <h2>No databases yet</h2>
+          <p class="muted">
+            A database has one URI and six copies in three zones. It sleeps while nobody uses it, and wakes on
+            the next connection.
+          </p>
+          {create}
+          <small>
+            or run <code>quorumctl database create shop</code>
+          </small>
+        </div>
+      )}
+      {isCreating && <CreateDialog databases={databases} onClose={() => setCreating(false)} />}
+    </>
+  );
+}
+
+function List({ databases }: { databases: Database[] }) {
+  const [filter, setFilter] = useState("");
+  const rows = tree(databases.filter(({ name }) => name.includes(filter.trim().toLowerCase())));
+  const computes = databases.flatMap((database) => database.computes);
+  const totals = {
+    Awake: `${databases.filter(({ state }) => state === "awake").length} of ${databases.length}`,
+    Connections: number(total(computes, "connections")),
+    "CPU cores": number(total(computes, "cpu_cores")),
+    Memory: bytes(total(computes, "memory_bytes")),
+  };
+  const search = (
+    <input
+      type="search"
+      placeholder="Filter by name"
+      aria-label="Filter by name"
+      onInput={(event) => setFilter(event.currentTarget.value)}
+    />
+  );
+  return (
+    <>
+      <div class="card">
+        <Figures values={totals} />
+      </div>
+      <Card title="Databases and branches" aside={search}>
+        {rows.length > 0 ? <DatabaseTable rows={rows} /> : <p class="placeholder">No name matches.</p>}
+      </Card>
+    </>
+  );
+}
+
+export function DatabaseTable({ rows }: { rows: Row[] }) {
+  return (
+    <Table columns={["Name", "State", "Size", "Connections", "Cores", "Time awake", "PostgreSQL"]}>
+      {rows.map(({ database, database: { computes, usage }, depth }) => (
+        <tr key={database.volume}>
+          <td>
+            <Indent depth={depth} /> <a href={link(database)}>{database.name}</a>
+          </td>
+          <td>
+            <Badge status={database.state} />
+          </td>
+          <td>{bytes(usage.storage_bytes)}</td>
+          <td>{computes.length > 0 ? number(total(computes, "connections")) : DASH}</td>
+          <td>{computes.length > 0 ? number(total(computes, "cpu_cores")) : DASH}</td>
+          <td>{duration(usage.awake_seconds * 1000)}</td>
+          <td>{database.postgres}</td>
+        </tr>
+      ))}
+    </Table>
+  );
+}

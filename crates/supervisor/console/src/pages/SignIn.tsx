@@ -1,0 +1,28 @@
+import { signIn } from "../api/client";
+import { Field, Form, text } from "../ui/forms";
+
+const focusInput = (page: HTMLElement | null) => page?.querySelector("input")?.focus();
+
+export function SignIn() {
+  return (
+    <main class="sign-in card" ref={focusInput}>
+      <h1 class="brand">
+        <img src="icon.svg" alt="" />
+        pg_quorum
+      </h1>
+      <Form action="Sign in" onSubmit={(form) => signIn(text(form, "token").trim())}>
+        <Field
+          label="Administrator's token"
+          name="token"
+          type="password"
+          autocomplete="current-password"
+          required
+        />
+      </Form>
+      <small>
+        The token is in the supervisor's file <code>admin.token</code>. The packages keep it in{" "}
+        <code>/etc/pg_quorum/pki/supervisor</code>. Closing this tab signs you out.
+      </small>
+    </main>
+  );
+}
