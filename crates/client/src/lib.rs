@@ -15,6 +15,7 @@
 //! * [`RebuildPlan`]: gives a volume that has only three members left a write quorum again
 //! * [`update_slots`]: changes the volume's replication slots under that epoch
 //! * [`VolumeValues`]: loads and saves its configuration and statistics
+//! * [`save_record`], [`NodeWatch`]: make it a supervisor's database, and poll all volumes without opening them
 //! * [`PageReader`], [`compute_image`], [`read_wal`], [`control_file`]: read what storage derives from the log
 //! * [`observe_volume`], [`HeldReadPoint`], [`PositionKeeper`]: read without taking the volume
 //! * [`Announcer`], [`ServerList`]: announce a server to the nodes, and list the servers of a volume
@@ -41,11 +42,13 @@ mod keep_readable;
 mod locate;
 mod log_end;
 mod name_lock;
+mod node_watch;
 mod observe;
 mod pages;
 mod probe;
 mod quorum_call;
 mod rebuild;
+mod record;
 mod rename;
 mod restore;
 mod restore_nodes;
@@ -81,6 +84,7 @@ pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
 pub use log_end::{LogEnd, observe_log_end};
 pub use name_lock::{NameLockError, with_name_lock};
+pub use node_watch::{NodeWatch, further_addresses};
 pub use observe::{HeldReadPoint, ObserveError, observe_volume};
 pub use pages::{
     PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, SlruRequest, UnchangedRequest,
@@ -89,6 +93,7 @@ pub use probe::{NodeReport, probe};
 pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::{Attachment, Fenced};
 pub use rebuild::{RebuildFailure, RebuildPlan};
+pub use record::{RecordError, save_record};
 pub use rename::{RenameError, Renamed, current_name, last_renaming, rename_volume};
 pub use restore::{Restore, RestoreError};
 pub use restore_nodes::{RestoreNodesError, choose_restore_nodes};

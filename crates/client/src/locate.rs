@@ -9,13 +9,16 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorum::segment::SegmentState;
+use quorum::values::DatabaseRecord;
 use quorum::{QuorumSet, write_quorum};
 use types::{Membership, SegmentId, SegmentMember, VolumeId, VolumeName};
 
 use crate::channel::NodeClient;
 use crate::create::MEMBERS;
 use crate::probe::{GRACE, WaitFor, probe_nodes, status};
-use crate::{CallError, ClientConfig, ConfigError, NodeReport, SegmentStatus, VolumeList, current_name};
+use crate::{
+    CallError, ClientConfig, ConfigError, NodeReport, NodeStatus, SegmentStatus, VolumeList, current_name,
+};
 
 /// How many addresses to query besides the configured ones.
 const MAX_FOLLOWED: usize = 256;
@@ -46,11 +49,63 @@ pub struct LocatedVolume {
     pub membership: Membership,
     /// The configured addresses come first. Every member has answered at one of these addresses, or its own is among them.
     pub reports: Vec<NodeReport>,
-    /// In the order of `reports`.
+    /// In the order of `reports`. Empty after [`LocatedVolume::among`].
     nodes: Vec<NodeClient>,
 }
 
 impl LocatedVolume {
+    /// Finds a volume in reports that the caller has already, so that no segment is opened.
+    pub fn among(reports: &[NodeReport], volume: VolumeId) -> Option<LocatedVolume> {
+        let narrow = |status: &NodeStatus| {
+            let own = status
+                .segments
+                .iter()
+                .filter(|segment| segment.volume == Some(volume));
+            Box::new(NodeStatus {
+                node: status.node.clone(),
+                az: status.az.clone(),
+                segments: own.cloned().collect(),
+                ..*status
+            })
+        };
+        let reports = Vec::from_iter(reports.iter().map(|report| NodeReport {
+            address: report.address.clone(),
+            outcome: report.outcome.as_deref().map(narrow).map_err(Clone::clone),
+        }));
+        let membership = highest_membership(reports.iter().flat_map(NodeReport::segments))?.clone();
+        Some(LocatedVolume {
+            volume,
+            membership,
+            reports,
+            nodes: Vec::new(),
+        })
+    }
+
+    /// Returns the newest database record. It is the last one saved if there is [a read quorum](Self::has_read_quorum).
+    pub fn record(&self) -> Option<&DatabaseRecord> {
+        self.segments().filter_map(|status| status.record.as_ref()).max()
+    }
+
+    /// Whether a read quorum of the members has reported its metadata.
+    pub fn has_read_quorum(&self) -> bool {
+        QuorumSet::of(&self.membership).is_read_quorum(|segment| {
+            self.status(segment)
+                .is_some_and(|status| status.membership.is_some())
+        })
+    }
+
+    /// Whether a write quorum of the members has answered and can vote.
+    pub fn has_write_quorum(&self) -> bool {
+        let can_vote = |status: &SegmentStatus| status.membership.is_some() && !status.state.is_unusable();
+        QuorumSet::of(&self.membership).is_write_quorum(|segment| self.status(segment).is_some_and(can_vote))
+    }
+
+    /// Whether any member counts a server as the volume's living owner.
+    pub fn is_leased(&self) -> bool {
+        self.members()
+            .any(|(_, status)| !status.lease_remaining.is_zero())
+    }
+
     /// Returns a segment's status, if it has answered.
     pub fn status(&self, segment: SegmentId) -> Option<&SegmentStatus> {
         self.reports.iter().find_map(|report| report.segment(segment))
@@ -59,8 +114,9 @@ impl LocatedVolume {
     /// Returns the members that have answered, each with the address at which it did.
     pub fn members(&self) -> impl Iterator<Item = (&str, &SegmentStatus)> {
         self.membership.members.iter().filter_map(|member| {
-            let (_, report) = self.place_of(member)?;
-            Some((report.address.as_str(), report.segment(member.segment)?))
+            self.reports
+                .iter()
+                .find_map(|report| Some((report.address.as_str(), report.segment(member.segment)?)))
         })
     }
 

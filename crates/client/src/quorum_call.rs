@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::v1;
-use types::SegmentId;
+use quorum::{QuorumSet, RequestContext};
+use types::{Epoch, Membership, SegmentId, VolumeId};
 
 use crate::channel::NodeClient;
-use crate::{Attachment, CallError, ConfigError, Timeouts, Transport};
+use crate::{Attachment, CallError, ConfigError, LocatedVolume, Timeouts, Transport};
 
 /// How long to pause before asking a segment again.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -22,9 +23,11 @@ pub(crate) enum Quorum {
     Write,
 }
 
-/// The connections to an attachment's segments, in the order of the members.
+/// The connections to a volume's segments, in the order of the members.
 pub(crate) struct Members {
-    attachment: Attachment,
+    volume: VolumeId,
+    epoch: Epoch,
+    membership: Membership,
     nodes: Vec<NodeClient>,
     timeouts: Timeouts,
 }
@@ -34,10 +37,40 @@ impl Members {
         let members = attachment.membership.members.iter();
         let nodes = members.map(|member| NodeClient::new(&member.address, transport));
         Ok(Members {
-            attachment: attachment.clone(),
+            volume: attachment.volume,
+            epoch: attachment.epoch,
+            membership: attachment.membership.clone(),
             nodes: nodes.collect::<Result<_, _>>()?,
             timeouts: transport.timeouts,
         })
+    }
+
+    /// Uses the connections of a search, for requests without an epoch.
+    pub fn of(located: &LocatedVolume, transport: &Transport) -> Result<Members, ConfigError> {
+        let nodes = located
+            .membership
+            .members
+            .iter()
+            .map(|member| match located.place_of(member) {
+                Some((node, _)) => Ok(node.clone()),
+                None => NodeClient::new(&member.address, transport),
+            });
+        Ok(Members {
+            volume: located.volume,
+            epoch: Epoch::NONE,
+            membership: located.membership.clone(),
+            nodes: nodes.collect::<Result<_, _>>()?,
+            timeouts: transport.timeouts,
+        })
+    }
+
+    fn context(&self, segment: SegmentId) -> RequestContext {
+        RequestContext {
+            volume: self.volume,
+            epoch: self.epoch,
+            membership_version: self.membership.version,
+            segment,
+        }
     }
 
     /// Calls all segments, and returns the answers of at least a quorum, or else the failures. The other segments get a moment
@@ -50,11 +83,11 @@ impl Members {
     ) -> Result<Vec<T>, Vec<String>> {
         let deadline = Instant::now() + self.timeouts.quorum;
         let mut calls = FuturesUnordered::new();
-        for (member, node) in self.attachment.membership.members.iter().zip(&self.nodes) {
-            let attempt = || call(node.clone(), self.attachment.context(member.segment).into());
+        for (member, node) in self.membership.members.iter().zip(&self.nodes) {
+            let attempt = || call(node.clone(), self.context(member.segment).into());
             calls.push(async move { (member, retry(attempt, deadline).await) });
         }
-        let quorum = self.attachment.quorum();
+        let quorum = QuorumSet::of(&self.membership);
         let is_quorum = |counts: &dyn Fn(SegmentId) -> bool| match needed {
             Quorum::Read => quorum.is_read_quorum(counts),
             Quorum::Write => quorum.is_write_quorum(counts),

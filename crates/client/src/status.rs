@@ -5,6 +5,7 @@ use std::time::Duration;
 use proto::convert::{history_from_wire, optional_epoch, uuid_from_wire};
 use proto::{WireError, v1};
 use quorum::segment::{ANY_CLUSTER, Holder, SegmentState};
+use quorum::values::DatabaseRecord;
 use types::{
     ArchiveReport, AzName, Base, ClusterFacts, Epoch, History, Lsn, Membership, NodeName, Owner, Renaming,
     SegmentId, VolumeId, VolumeName,
@@ -24,6 +25,8 @@ pub struct NodeStatus {
     pub has_other_volumes: bool,
     /// The number of all its volumes. `None` for a node of 0.1.0.
     pub volume_count: Option<u64>,
+    /// Whether its settings name an archive. `None` for a node of 0.1.0.
+    pub has_archive: Option<bool>,
 }
 
 impl NodeStatus {
@@ -92,6 +95,8 @@ pub struct SegmentStatus {
     pub archive: Option<ArchiveReport>,
     /// Whether the volume is not archived on purpose.
     pub is_archive_exempt: bool,
+    /// It may be outdated: see [`crate::LocatedVolume::record`].
+    pub record: Option<DatabaseRecord>,
     pub counters: SegmentCounters,
 }
 
@@ -130,6 +135,7 @@ impl TryFrom<v1::StatusReply> for NodeStatus {
             segments: segments.collect::<Result<_, _>>()?,
             has_other_volumes: wire.has_other_volumes,
             volume_count: wire.volume_count,
+            has_archive: wire.has_archive,
         })
     }
 }
@@ -185,6 +191,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             left_behind: wire.left_behind.into_iter().map(NodeName).collect(),
             archive: wire.archive.map(Into::into),
             is_archive_exempt: wire.is_archive_exempt,
+            record: wire.record.map(Into::into),
             counters: SegmentCounters {
                 log_bytes: wire.log_bytes,
                 page_store_bytes: wire.page_store_bytes,

@@ -1,7 +1,9 @@
-//! Small values that each segment keeps beside its log: the volume's configuration and its statistics.
+//! Small values that each segment keeps beside its log: the volume's configuration, its statistics and its database record.
 //!
 //! Only the writer saves a value, as a whole, on a write quorum. Anybody who may read the volume loads the newest one of a read
 //! quorum. A save that has failed may still take effect, because members copy newer versions from each other.
+//!
+//! The database record is the exception: a supervisor saves it without an epoch, and segments report it with their status.
 //!
 //! This module does not know the content of the values.
 
@@ -16,17 +18,33 @@ pub enum ValueName {
     Configuration,
     /// PostgreSQL's cumulative statistics, as of the last clean stop.
     Statistics,
+    /// See [`DatabaseRecord`].
+    Database,
 }
 
 impl ValueName {
-    pub const ALL: [ValueName; 2] = [ValueName::Configuration, ValueName::Statistics];
+    pub const ALL: [ValueName; 3] = [
+        ValueName::Configuration,
+        ValueName::Statistics,
+        ValueName::Database,
+    ];
 
     /// Returns the name in requests, and in the names of files.
     pub fn as_str(self) -> &'static str {
         match self {
             ValueName::Configuration => "configuration",
             ValueName::Statistics => "statistics",
+            ValueName::Database => "database",
         }
+    }
+
+    /// Whether a segment may take this value from a request of the epoch with this number.
+    pub fn permits(self, saved: &SavedValue, epoch: u64) -> bool {
+        let (max_epoch, max_bytes) = match self {
+            ValueName::Configuration | ValueName::Statistics => (epoch, MAX_VALUE_BYTES),
+            ValueName::Database => (DatabaseRecord::EPOCH, DatabaseRecord::MAX_BYTES),
+        };
+        saved.version.epoch <= max_epoch && saved.content.len() <= max_bytes
     }
 
     pub fn parse(name: &str) -> Option<ValueName> {
@@ -67,6 +85,40 @@ impl ValueVersion {
 pub struct SavedValue {
     pub version: ValueVersion,
     pub content: Vec<u8>,
+}
+
+/// The value that makes a volume a supervisor's database. The greatest one counts.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct DatabaseRecord {
+    /// Increases with each attempt to save.
+    pub number: u64,
+    pub content: Vec<u8>,
+}
+
+impl DatabaseRecord {
+    pub const MAX_BYTES: usize = 64 << 10;
+    /// The epoch in the versions of all saves. It only ranks them above an inherited value.
+    const EPOCH: u64 = 1;
+
+    /// Returns `None` unless the value was saved in this volume itself.
+    pub fn of(saved: &SavedValue) -> Option<DatabaseRecord> {
+        (saved.version.epoch == DatabaseRecord::EPOCH).then(|| DatabaseRecord {
+            number: saved.version.number,
+            content: saved.content.clone(),
+        })
+    }
+}
+
+impl From<DatabaseRecord> for SavedValue {
+    fn from(DatabaseRecord { number, content }: DatabaseRecord) -> SavedValue {
+        SavedValue {
+            version: ValueVersion {
+                epoch: DatabaseRecord::EPOCH,
+                number,
+            },
+            content,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
-use client::{ClientConfig, Copies, NodeReport, VolumeList, probe};
+use client::{ClientConfig, Copies, NodeReport, VolumeList, further_addresses, probe};
 use futures::{StreamExt, TryStreamExt, stream};
 use types::{Membership, NodeName, VolumeId};
 
@@ -23,17 +23,7 @@ pub struct View {
 impl View {
     pub async fn query(config: ClientConfig) -> Result<View> {
         let mut reports = probe(&config).await?;
-        let members = memberships(&reports)
-            .into_values()
-            .flat_map(|membership| &membership.members);
-        let elsewhere = members.filter(|member| {
-            reports
-                .iter()
-                .all(|report| report.address != member.address && report.segment(member.segment).is_none())
-        });
-        let nodes = Vec::from_iter(BTreeSet::from_iter(
-            elsewhere.map(|member| member.address.clone()),
-        ));
+        let nodes = further_addresses(&reports);
         reports.extend(
             probe(&ClientConfig {
                 nodes,

@@ -14,6 +14,8 @@ pub enum Role {
     Compute,
     /// Read the volume and its status.
     Reader,
+    /// Find the volume's members and list its servers, but read none of its content.
+    Router,
 }
 
 impl fmt::Display for Role {
@@ -21,6 +23,7 @@ impl fmt::Display for Role {
         f.write_str(match self {
             Role::Compute => "compute",
             Role::Reader => "reader",
+            Role::Router => "router",
         })
     }
 }

@@ -1,6 +1,6 @@
-//! Configuration and statistics.
+//! The values beside the log.
 
-use quorum::values::{SavedValue, ValueVersion};
+use quorum::values::{DatabaseRecord, SavedValue, ValueVersion};
 
 use crate::v1;
 
@@ -30,6 +30,24 @@ impl From<v1::SavedValue> for SavedValue {
         SavedValue {
             version: saved.version.unwrap_or_default().into(),
             content: saved.content.into(),
+        }
+    }
+}
+
+impl From<DatabaseRecord> for v1::DatabaseRecord {
+    fn from(record: DatabaseRecord) -> Self {
+        v1::DatabaseRecord {
+            number: record.number,
+            content: record.content.into(),
+        }
+    }
+}
+
+impl From<v1::DatabaseRecord> for DatabaseRecord {
+    fn from(record: v1::DatabaseRecord) -> Self {
+        DatabaseRecord {
+            number: record.number,
+            content: record.content.into(),
         }
     }
 }

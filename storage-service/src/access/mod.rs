@@ -40,6 +40,8 @@ const SCHEME: &str = "Bearer ";
 pub enum Right {
     Read,
     Write,
+    /// See its members and servers, but no content.
+    Locate,
 }
 
 /// A node's access rules, and its count of refusals.
@@ -156,6 +158,25 @@ impl Grant {
         })
     }
 
+    /// Like [`Grant::could_read`], for a segment's status alone.
+    pub fn could_locate(&self, volume: Option<VolumeId>) -> bool {
+        volume.map_or(self.is_for_all_volumes(), |volume| {
+            self.decide(Some((Right::Locate, volume))).is_ok()
+        })
+    }
+
+    /// Checks whether the request may read any volume, which need not exist.
+    ///
+    /// # Errors
+    /// `unauthenticated` or `permission_denied`.
+    pub fn may_read_any(&self) -> Result<(), Status> {
+        let Some(keys) = self.access.keys.as_ref().filter(|_| !self.is_for_all_volumes()) else {
+            return Ok(());
+        };
+        let own = self.claims(keys).map_err(|denial| self.refuse(denial))?.volume;
+        self.may(Right::Read, own)
+    }
+
     /// Checks whether the request may change a node that keeps these volumes. That takes a node's certificate, or a token
     /// that permits writing to all of them.
     ///
@@ -260,7 +281,7 @@ impl Grant {
                 Some((Right::Write, _)) => Err(Denial::NotPermitted(
                     "a storage node's certificate does not permit writing".to_owned(),
                 )),
-                Some((Right::Read, _)) | None => Ok(()),
+                Some((Right::Read | Right::Locate, _)) | None => Ok(()),
             };
         }
         let claims = self.claims(keys)?;
@@ -270,10 +291,16 @@ impl Grant {
                 "the token of \"{bearer}\" is for volume {}, not for {volume}",
                 claims.volume
             ))),
-            Some((Right::Write, _)) if claims.role == Role::Reader => Err(Denial::NotPermitted(format!(
-                "the token of \"{bearer}\" only permits reading"
-            ))),
-            Some(_) | None => Ok(()),
+            Some((right, _)) => match (claims.role, right) {
+                (Role::Compute, _) | (Role::Reader, Right::Read) | (_, Right::Locate) => Ok(()),
+                (Role::Reader, Right::Write) => Err(Denial::NotPermitted(format!(
+                    "the token of \"{bearer}\" only permits reading"
+                ))),
+                (Role::Router, Right::Read | Right::Write) => Err(Denial::NotPermitted(format!(
+                    "the token of \"{bearer}\" only permits finding the volume's servers"
+                ))),
+            },
+            None => Ok(()),
         }
     }
 

@@ -8,9 +8,10 @@ use quorum::Refused;
 use quorum::catch_up::Progress;
 use quorum::segment::{SegmentMachine, SegmentMeta};
 use quorum::slots::SlotsVersion;
+use quorum::values::{DatabaseRecord, ValueName};
 use types::NodeName;
 
-use super::{MetaFile, MetaFileError, Peer, Segment, SlotsFile};
+use super::{MetaFile, MetaFileError, Peer, Segment, SlotsFile, ValueFile};
 use crate::derived::ScrubProgress;
 use crate::disk::Disk;
 
@@ -20,6 +21,7 @@ pub struct ClosedSegment {
     pub meta: SegmentMeta,
     /// `None` if the file of the slots is damaged.
     pub slots_version: Option<SlotsVersion>,
+    pub record: Option<DatabaseRecord>,
     pub scrub: ScrubProgress,
     pub log_bytes: u64,
     pub page_store_bytes: u64,
@@ -41,6 +43,7 @@ impl ClosedSegment {
             slots_version: SlotsFile::open(Arc::clone(disk), dir)
                 .saved()
                 .map(|saved| saved.version),
+            record: ValueFile::open(Arc::clone(disk), dir, ValueName::Database).record(),
             scrub: ScrubProgress::load(&dir.join("derived")),
             log_bytes: bytes_below(&dir.join("log")),
             page_store_bytes: bytes_below(&dir.join("derived")),

@@ -1,16 +1,16 @@
-//! This segment's copies of the volume's configuration and statistics (`quorum::values`).
+//! This segment's copies of the volume's values (`quorum::values`).
 //!
 //! ```text
-//! configuration, statistics    MAGIC, epoch and number of the version (little-endian), content, CRC-32C of all that
+//! configuration, statistics, database    MAGIC, epoch and number of the version (little-endian), content, CRC-32C of all that
 //! ```
-//! Only the versions are kept in memory. While a file is damaged, the segment answers no load of it.
+//! Only the versions and the database record are kept in memory. While a file is damaged, the segment answers no load of it.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorum::values::{SavedValue, ValueName, ValueVersion};
+use quorum::values::{DatabaseRecord, SavedValue, ValueName, ValueVersion};
 use quorum::{Refusal, Refused, RequestContext};
 
 use super::Segment;
@@ -20,10 +20,12 @@ use crate::disk::{Disk, is_no_space};
 /// Ends with the version of the format.
 const MAGIC: &[u8] = b"PGQVALUE1";
 
-/// The file of one value. All functions but [`ValueFile::version`] block.
+/// The file of one value. All functions but [`ValueFile::version`] and [`ValueFile::record`] block.
 pub(crate) struct ValueFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    name: ValueName,
+    record: Mutex<Option<DatabaseRecord>>,
     /// `None` while the file is damaged.
     version: Mutex<Option<ValueVersion>>,
     /// Held while the file is read or written.
@@ -35,6 +37,8 @@ impl ValueFile {
         let file = ValueFile {
             disk,
             path: dir.join(name.as_str()),
+            name,
+            record: Mutex::default(),
             version: Mutex::new(Some(ValueVersion::NONE)),
             access: Mutex::default(),
         };
@@ -61,8 +65,20 @@ impl ValueFile {
                 self.path.display()
             );
         }
-        *self.version.lock() = saved.as_ref().map(|saved| saved.version);
+        self.remember(saved.as_ref());
         saved
+    }
+
+    /// Returns the volume's own database record, if this file has one.
+    pub fn record(&self) -> Option<DatabaseRecord> {
+        self.record.lock().clone()
+    }
+
+    fn remember(&self, saved: Option<&SavedValue>) {
+        *self.version.lock() = saved.map(|saved| saved.version);
+        if self.name == ValueName::Database {
+            *self.record.lock() = saved.and_then(DatabaseRecord::of);
+        }
     }
 
     /// Makes `new` durable, unless this or a newer version is.
@@ -70,7 +86,7 @@ impl ValueFile {
         let (_access, version) = (self.access.lock(), self.version());
         if version < Some(new.version) {
             self.disk.replace(&self.path, &encode(new))?;
-            *self.version.lock() = Some(new.version);
+            self.remember(Some(new));
         }
         Ok(())
     }
@@ -124,7 +140,7 @@ impl Segment {
         saved.ok_or_else(|| self.refuse_value(name, Refusal::Damaged, "its file is damaged"))
     }
 
-    /// Persists a value of the writer, under the same rules as [`Segment::save_slots`].
+    /// Persists a value of the writer, under the same rules as [`Segment::save_slots`], or a database record under any epoch.
     pub(crate) fn save_value(
         &self,
         context: &RequestContext,
@@ -132,8 +148,13 @@ impl Segment {
         saved: &SavedValue,
     ) -> Result<(), Box<Refused>> {
         let _control = self.control.lock();
-        self.check_current(context)?;
-        self.with_machine(|machine| machine.check_membership(context, self.now()))?;
+        if name == ValueName::Database {
+            self.check_context(context)?;
+            self.with_machine(|machine| machine.check_undamaged(self.now()))?;
+        } else {
+            self.check_current(context)?;
+            self.with_machine(|machine| machine.check_membership(context, self.now()))?;
+        }
         self.value_file(name).persist(saved).map_err(|error| {
             let reason = match is_no_space(&error) {
                 true => Refusal::NoSpace,

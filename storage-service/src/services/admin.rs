@@ -256,18 +256,19 @@ impl Admin for AdminService {
         request: Request<v1::HealthRequest>,
     ) -> Result<Response<v1::HealthReply>, Status> {
         let (segments, grant) = (Arc::clone(&self.segments), Grant::of(&request)?);
+        grant.may_read_any()?;
         let health = spawn_blocking(move || node_health(&segments, &grant)).await;
         health
             .map(Response::new)
             .map_err(|panic| Status::internal(panic.to_string()))
     }
 
-    /// Any valid token permits this, because the volume that is to get the name may have none yet.
+    /// A token for any volume permits this, because the volume that is to get the name may have none yet.
     async fn lock_name(
         &self,
         request: Request<v1::LockNameRequest>,
     ) -> Result<Response<v1::LockNameReply>, Status> {
-        Grant::of(&request)?;
+        Grant::of(&request)?.may_read_any()?;
         let request = request.into_inner();
         let name = VolumeName::try_from(request.name).map_err(WireError::from)?;
         let holder = uuid_from_wire(&request.holder, "the holder")?;

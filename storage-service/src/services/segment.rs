@@ -159,7 +159,7 @@ impl SegmentRpc for SegmentService {
         let mut wanted = None;
         if !request.get_ref().volume.is_empty() {
             let volume = VolumeId(uuid_from_wire(&request.get_ref().volume, "the volume")?);
-            grant.may(Right::Read, volume)?;
+            grant.may(Right::Locate, volume)?;
             self.segments.open_volume(volume).await;
             wanted = Some(volume);
         }

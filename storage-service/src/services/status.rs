@@ -8,19 +8,20 @@ use proto::convert::{history_to_wire, uuid_to_wire};
 use proto::v1;
 use quorum::Monotonic;
 use quorum::segment::SegmentMachine;
+use quorum::values::ValueName;
 use types::VolumeId;
 
 use crate::access::Grant;
 use crate::node::{Condition, ListedSegment, OpenSegment, Segments};
 use crate::segment::ClosedSegment;
 
-/// Reports the segments that the client may read. With `wanted`, it leaves out those of other volumes.
+/// Reports the segments that the client may see. With `wanted`, it leaves out those of other volumes.
 pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>) -> v1::StatusReply {
     let (shown, others): (Vec<_>, Vec<_>) = segments.list().into_iter().partition(|listed| {
         let is_wanted = wanted
             .zip(listed.volume())
             .is_none_or(|(wanted, volume)| wanted == volume);
-        is_wanted && grant.could_read(listed.volume())
+        is_wanted && grant.could_locate(listed.volume())
     });
     let config = segments.config();
     let assigned = shown
@@ -33,17 +34,18 @@ pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>)
         version: proto::VERSION,
         oldest_client_version: proto::OLDEST_CLIENT_VERSION,
         free_bytes: segments.free_bytes(),
+        has_archive: Some(config.archive.is_some()),
         is_draining: segments.is_draining(),
         segments: shown
             .iter()
-            .filter_map(|listed| segment_status(segments, listed))
+            .filter_map(|listed| segment_status(segments, grant, listed))
             .collect(),
         volume_count: Some(BTreeSet::from_iter(assigned.filter_map(ListedSegment::volume)).len() as u64),
         has_other_volumes: others.iter().any(|listed| !listed.condition.is_unassigned()),
     }
 }
 
-fn segment_status(segments: &Segments, listed: &ListedSegment) -> Option<v1::SegmentStatus> {
+fn segment_status(segments: &Segments, grant: &Grant, listed: &ListedSegment) -> Option<v1::SegmentStatus> {
     let config = segments.config();
     let mut status = match &listed.condition {
         Condition::Open(open) => open_status(open),
@@ -61,6 +63,9 @@ fn segment_status(segments: &Segments, listed: &ListedSegment) -> Option<v1::Seg
         },
         Condition::Removed => return None,
     };
+    if !grant.could_read(listed.volume()) {
+        (status.archive, status.record) = (None, None);
+    }
     status.failing_tasks.extend(segments.tasks.failing());
     if status.message.is_empty() {
         status.message = status.failing_tasks.join("; ");
@@ -97,6 +102,7 @@ fn open_status(open: &OpenSegment) -> v1::SegmentStatus {
     });
     v1::SegmentStatus {
         archive: segment.archive.own().map(Into::into),
+        record: segment.value_file(ValueName::Database).record().map(Into::into),
         is_archive_exempt: segment.archive.is_exempt(),
         warnings: segment
             .outlook()
@@ -137,6 +143,7 @@ fn closed_status(closed: &ClosedSegment) -> v1::SegmentStatus {
     let machine = SegmentMachine::recover(meta.clone(), meta.scl, meta.vdl, Duration::ZERO, now);
     v1::SegmentStatus {
         is_closed: true,
+        record: closed.record.clone().map(Into::into),
         scrubbed_bytes: closed.scrub.read_bytes,
         scrub_bytes: closed.scrub.total_bytes,
         scrubbed_at: closed.scrub.completed_at,

@@ -73,7 +73,7 @@ impl Succession for SuccessionService {
     ) -> Result<Response<v1::OutlookReply>, Status> {
         let grant = Grant::of(&request)?;
         let context = context_of(request.into_inner().context)?;
-        grant.may(Right::Read, context.volume)?;
+        grant.may(Right::Locate, context.volume)?;
         self.reply(&context, |segment| {
             segment.check_context(&context).map(|()| segment.outlook())
         })

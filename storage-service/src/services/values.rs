@@ -1,11 +1,11 @@
-//! `Values`: the volume's configuration and statistics.
+//! `Values`: the volume's configuration, statistics and database record.
 
 use std::sync::Arc;
 
 use proto::v1::values_server::Values;
 use proto::{WireError, v1};
 use quorum::RequestContext;
-use quorum::values::{MAX_VALUE_BYTES, SavedValue, ValueName};
+use quorum::values::{SavedValue, ValueName};
 use tonic::{Request, Response, Status};
 
 use super::segment::blocking;
@@ -53,7 +53,7 @@ impl Values for ValuesService {
         grant.may(Right::Write, context.volume)?;
         let name = parse_name(&name)?;
         let saved = SavedValue::from(saved.ok_or(WireError::Missing("the value"))?);
-        if saved.version.epoch > context.epoch.number || saved.content.len() > MAX_VALUE_BYTES {
+        if !name.permits(&saved, context.epoch.number) {
             return Err(Status::invalid_argument(
                 "the value is too large, or of a later epoch",
             ));

@@ -90,8 +90,8 @@ pub struct TokenOptions {
     /// The base name of the file: DIR/NAME.token. It also identifies the bearer in the nodes' logs
     #[arg(long, default_value = "compute", value_parser = base_name)]
     name: String,
-    /// The token's role: a compute may create, take and write the volume; a reader may export it and see its state
-    /// [default: that of the token that is renewed, else compute]
+    /// The token's role: a compute may create, take and write the volume; a reader may export it and see its state;
+    /// a router may only find its servers [default: that of the token that is renewed, else compute]
     #[arg(long, value_enum)]
     role: Option<TokenRole>,
     /// How long the token is valid, such as 12h or 90d. Replace the file before it expires: running servers switch to the
@@ -108,6 +108,7 @@ pub struct TokenOptions {
 pub enum TokenRole {
     Compute,
     Reader,
+    Router,
 }
 
 impl From<TokenRole> for Role {
@@ -115,6 +116,7 @@ impl From<TokenRole> for Role {
         match role {
             TokenRole::Compute => Role::Compute,
             TokenRole::Reader => Role::Reader,
+            TokenRole::Router => Role::Router,
         }
     }
 }

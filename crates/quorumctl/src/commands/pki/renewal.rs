@@ -23,14 +23,12 @@ pub fn token_rights(options: &TokenOptions, volume: Option<VolumeId>) -> Result<
     );
     let volume = volume.or(volume_tokens::volume_of(&options.name));
     if options.replace || !path.exists() {
+        let role = role.unwrap_or(Role::Compute);
         ensure!(
-            volume.is_some() || role != Some(Role::Reader),
-            "a reader cannot create a volume: name one with --volume"
+            volume.is_some() || role == Role::Compute,
+            "a {role} cannot create a volume: name one with --volume"
         );
-        return Ok((
-            volume.unwrap_or_else(VolumeId::random),
-            role.unwrap_or(Role::Compute),
-        ));
+        return Ok((volume.unwrap_or_else(VolumeId::random), role));
     }
     let old = TokenFile::new(path.clone())
         .claims()

@@ -1,0 +1,92 @@
+//! Saves a volume's database record, whether or not the volume has a writer or content.
+//!
+//! No epoch keeps the members from changing meanwhile. A healer copies the values after a write quorum has the joint membership.
+//! So if a read quorum still reports the same members after the save, every later replacement copies this record.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use proto::v1;
+use quorum::values::{DatabaseRecord, SavedValue, ValueName};
+
+use crate::locate::locate;
+use crate::probe::WaitFor;
+use crate::quorum_call::{Members, Quorum};
+use crate::{CallError, ClientConfig, ConfigError, LocateError, LocatedVolume, Transport, values};
+
+/// How often to save if the members keep changing.
+const MAX_ATTEMPTS: usize = 5;
+
+/// Why a record was not saved. The save may take effect anyway.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum RecordError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Locate(#[from] LocateError),
+    #[error("too few storage nodes can take part: {}", .0.join("; "))]
+    NoQuorum(Vec<String>),
+    #[error("the volume's members keep changing")]
+    Unsettled,
+}
+
+/// Saves the record of the configured volume on a write quorum, and returns its number. The caller makes one save at a time.
+///
+/// # Errors
+/// See [`RecordError`].
+pub async fn save_record(config: &ClientConfig, content: Vec<u8>) -> Result<u64, RecordError> {
+    let mut located = locate_quorum(config).await?;
+    let number = next_number(&located);
+    let saved = SavedValue::from(DatabaseRecord { number, content }).into();
+    for _ in 0..MAX_ATTEMPTS {
+        send(&located, &saved, &config.transport).await?;
+        let before = std::mem::replace(&mut located, locate_quorum(config).await?);
+        let seats = |located: &LocatedVolume| {
+            Vec::from_iter(
+                located
+                    .membership
+                    .members
+                    .iter()
+                    .map(|member| (member.segment, member.way)),
+            )
+        };
+        if seats(&before) == seats(&located) {
+            return Ok(number);
+        }
+    }
+    Err(RecordError::Unsettled)
+}
+
+/// Requires a write quorum, so that a save that is bound to fail leaves no record behind.
+async fn locate_quorum(config: &ClientConfig) -> Result<LocatedVolume, RecordError> {
+    let located = locate(config, None, None, WaitFor::Most).await?;
+    if located.has_write_quorum() {
+        Ok(located)
+    } else {
+        Err(RecordError::NoQuorum(located.describe()))
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it only outranks a failed save on nodes that are down"
+)]
+fn next_number(located: &LocatedVolume) -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let last = located.record().map_or(0, |record| record.number);
+    last.saturating_add(1).max(now.as_millis() as u64)
+}
+
+async fn send(
+    located: &LocatedVolume,
+    saved: &v1::SavedValue,
+    transport: &Transport,
+) -> Result<(), RecordError> {
+    let timeout = transport.timeouts.connect + transport.timeouts.request;
+    let call = |node, context| async move {
+        let saved = values::save(node, context, ValueName::Database, saved.clone(), timeout).await?;
+        saved.ok_or_else(|| CallError::Incompatible("its quorumd is too old for databases".to_owned()))
+    };
+    let members = Members::of(located, transport)?;
+    let answers = members.ask(Quorum::Write, call, |()| true).await;
+    answers.map(drop).map_err(RecordError::NoQuorum)
+}
