@@ -24,7 +24,7 @@ use tls::Certificate;
 use token::{Claims, SigningKey, TokenError, TokenKeys};
 
 /// How long the authority is valid.
-const AUTHORITY_DAYS: u32 = 3650;
+const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
 /// How far the clocks of machines may differ.
 const CLOCK_SKEW: Duration = Duration::hours(1);
 
@@ -50,6 +50,29 @@ pub enum Subject<'a> {
     Node { hosts: &'a [String] },
     /// A compute or a tool.
     Compute,
+    /// A gateway or a PostgreSQL server, for its clients. The nodes' authority must not issue this, because it would pass for a node.
+    Server { hosts: &'a [String] },
+}
+
+/// A new certificate and its key, as PEM.
+pub struct Issued {
+    pub certificate: String,
+    pub key: String,
+}
+
+/// Returns the contents of a new authority's `ca.pem` and `ca.key`.
+///
+/// # Errors
+/// The system provides no random bytes.
+pub fn new_authority(name: &str) -> Result<Issued, PkiError> {
+    let key = KeyPair::generate()?;
+    let mut params = params(name, AUTHORITY_LIFETIME, &[])?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(Issued {
+        certificate: params.self_signed(&key)?.pem(),
+        key: key.serialize_pem(),
+    })
 }
 
 /// Creates `ca.pem` and `ca.key`, `token.key` and `token.pub`, and the directory if there is none.
@@ -68,15 +91,11 @@ pub fn init(dir: &Path) -> Result<(), PkiError> {
             ));
         }
     }
-    let key = KeyPair::generate()?;
-    let mut params = params("pg_quorum authority", AUTHORITY_DAYS, &[])?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let certificate = params.self_signed(&key)?;
+    let Issued { certificate, key } = new_authority("pg_quorum authority")?;
     let pair = SigningKey::generate().map_err(PkiError::Token)?;
     let drafts = [
-        Draft::write(dir.join("ca.key"), &key.serialize_pem(), 0o600)?,
-        Draft::write(dir.join("ca.pem"), &certificate.pem(), 0o644)?,
+        Draft::write(dir.join("ca.key"), &key, 0o600)?,
+        Draft::write(dir.join("ca.pem"), &certificate, 0o644)?,
         Draft::write(dir.join("token.key"), &line(&pair.secret), 0o600)?,
         Draft::write(dir.join("token.pub"), &line(&pair.public), 0o644)?,
     ];
@@ -92,6 +111,19 @@ fn line(text: &str) -> String {
 /// # Errors
 /// The directory has no `token.key` that belongs to its `token.pub`, or cannot be written to.
 pub fn issue_token(dir: &Path, name: &str, claims: &Claims) -> Result<(), PkiError> {
+    Draft::write(
+        dir.join(format!("{name}.token")),
+        &line(&sign_token(dir, claims)?),
+        0o600,
+    )?
+    .replace()
+}
+
+/// Returns a token without storing it.
+///
+/// # Errors
+/// The directory has no `token.key` that belongs to its `token.pub`.
+pub fn sign_token(dir: &Path, claims: &Claims) -> Result<String, PkiError> {
     let key = SigningKey::parse(&read(&dir.join("token.key"))?).map_err(PkiError::Token)?;
     let token = key.sign(claims).map_err(PkiError::Token)?;
     if let Ok(keys) = TokenKeys::load(dir.join("token.pub"))
@@ -102,7 +134,7 @@ pub fn issue_token(dir: &Path, name: &str, claims: &Claims) -> Result<(), PkiErr
             "it does not belong to any key in token.pub",
         ));
     }
-    Draft::write(dir.join(format!("{name}.token")), &line(&token), 0o600)?.replace()
+    Ok(token)
 }
 
 /// Creates or replaces `NAME.pem` and `NAME.key`. Running processes use the new files for new connections.
@@ -117,24 +149,41 @@ pub fn issue(dir: &Path, name: &str, subject: Subject<'_>, days: u32) -> Result<
             "this is the authority's own key; choose another name",
         ));
     }
+    let Issued { certificate, key } = sign_certificate(dir, name, subject, Duration::days(days.into()))?;
+    // Both are written first, so that a full disk does not leave a new key beside the old certificate.
+    let drafts = [
+        Draft::write(file("key"), &key, 0o600)?,
+        Draft::write(file("pem"), &certificate, 0o644)?,
+    ];
+    drafts.iter().try_for_each(Draft::replace)
+}
+
+/// Returns a certificate without storing it.
+///
+/// # Errors
+/// The directory has no authority, or a host is invalid.
+pub fn sign_certificate(
+    dir: &Path,
+    name: &str,
+    subject: Subject<'_>,
+    lifetime: Duration,
+) -> Result<Issued, PkiError> {
     let authority = issuer(dir)?;
     let client = ExtendedKeyUsagePurpose::ClientAuth;
     let (hosts, purposes) = match subject {
         Subject::Node { hosts } => (hosts, vec![ExtendedKeyUsagePurpose::ServerAuth, client]),
         Subject::Compute => (&[][..], vec![client]),
+        Subject::Server { hosts } => (hosts, vec![ExtendedKeyUsagePurpose::ServerAuth]),
     };
-    let mut params = params(name, days, hosts)?;
+    let mut params = params(name, lifetime, hosts)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = purposes;
     params.use_authority_key_identifier_extension = true;
     let key = KeyPair::generate()?;
-    let certificate = params.signed_by(&key, &authority)?;
-    // Both are written first, so that a full disk does not leave a new key beside the old certificate.
-    let drafts = [
-        Draft::write(file("key"), &key.serialize_pem(), 0o600)?,
-        Draft::write(file("pem"), &certificate.pem(), 0o644)?,
-    ];
-    drafts.iter().try_for_each(Draft::replace)
+    Ok(Issued {
+        certificate: params.signed_by(&key, &authority)?.pem(),
+        key: key.serialize_pem(),
+    })
 }
 
 /// While an authority is being replaced, `ca.pem` has several certificates.
@@ -155,13 +204,13 @@ fn issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, PkiError> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a certificate's dates")]
-fn params(name: &str, days: u32, hosts: &[String]) -> Result<CertificateParams, rcgen::Error> {
+fn params(name: &str, lifetime: Duration, hosts: &[String]) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     let now = OffsetDateTime::now_utc();
     params.not_before = now - CLOCK_SKEW;
-    params.not_after = now + Duration::days(days.into());
+    params.not_after = now + lifetime;
     Ok(params)
 }
 

@@ -12,6 +12,14 @@ pub(super) fn print_json<T: Serialize>(value: &T) -> Result<()> {
     print_text(&format!("{}\n", serde_json::to_string_pretty(value)?))
 }
 
+/// Lets scripts tell a moment that is no longer kept from other failures of a clone or a restore.
+pub(super) fn print_not_kept(json: bool) -> Result<()> {
+    if json {
+        print_json(&serde_json::json!({ "error": "not_kept" }))?;
+    }
+    Ok(())
+}
+
 /// Prints text. A reader that stops reading early (`| head`) does not count as a failure.
 pub(super) fn print_text(text: &str) -> Result<()> {
     match std::io::stdout().write_all(text.as_bytes()) {

@@ -16,7 +16,7 @@ use token::TokenFile;
 use types::{Lsn, VolumeId, VolumeName};
 
 use crate::invocation::Invocation;
-use crate::output::{print_json, print_text};
+use crate::output::{print_json, print_not_kept, print_text};
 use crate::volume_tokens;
 
 #[derive(Args, Debug)]
@@ -47,7 +47,12 @@ pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool
     let (mut until, mut latest) = (flags.until, None);
     if let Some(time) = flags.time {
         eprintln!("the target is {time}");
-        let positions = moment::find(&config, time).await?;
+        let positions = match moment::find(&config, time).await {
+            Err(error) if error.is::<moment::LogGone>() => {
+                return print_not_kept(invocation.json).and(Err(error));
+            }
+            positions => positions?,
+        };
         (until, latest) = (Some(*positions.start()), Some(*positions.end()));
     }
     let token = clone_token(&config, flags).await?;
@@ -76,6 +81,7 @@ pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool
         ..
     } = error
     {
+        print_not_kept(invocation.json)?;
         bail!(
             "{error}\nTo keep more from now on, start the nodes with a higher --backtrack-seconds. With an archive, `quorumctl volume restore` reaches further"
         );

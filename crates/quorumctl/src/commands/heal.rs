@@ -191,7 +191,7 @@ pub(super) struct FoundVolume<'a> {
     /// `None` if no segment can report it.
     pub membership: Option<&'a Membership>,
     copies: Copies,
-    reports: &'a [NodeReport],
+    pub reports: &'a [NodeReport],
 }
 
 impl FoundVolume<'_> {

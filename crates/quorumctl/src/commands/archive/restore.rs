@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail};
-use archive::{RestorePlan, Target, Timestamp, VolumeArchive};
+use archive::{ArchiveError, RestorePlan, Target, Timestamp, VolumeArchive};
 use clap::Args;
 use client::{
     ClientConfig, Restore, RestoreRequest, RestoreStep, Transport, VolumeList, choose_restore_nodes,
@@ -25,7 +25,7 @@ use super::journal::{Choices, DrillNote, Journal};
 use super::plan::plan;
 use super::progress::Progress;
 use crate::invocation::Invocation;
-use crate::output::{bytes, print_json, print_text};
+use crate::output::{bytes, print_json, print_not_kept, print_text};
 use crate::volume_tokens;
 
 const NEEDS_NEW_TOKEN: &str = "the new volume needs a token of its own: create one with `quorumctl pki token --name NAME`, and pass it with --new-token";
@@ -99,9 +99,15 @@ pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Resul
         drill: None,
     };
     let journal = restoring.journal()?;
-    let restored = interruptible(restoring.run(&journal))
-        .await
-        .map_err(|error| with_next_steps(error, &journal))?;
+    let restored = match interruptible(restoring.run(&journal)).await {
+        Ok(restored) => restored,
+        Err(error) => {
+            if let Some(ArchiveError::TooEarly { .. } | ArchiveError::Gap(_)) = error.downcast_ref() {
+                print_not_kept(invocation.json)?;
+            }
+            return Err(with_next_steps(error, &journal));
+        }
+    };
     journal.remove()?;
     for node in &restored.missing_nodes {
         eprintln!(

@@ -17,6 +17,13 @@ const STEP_BYTES: u64 = 16 << 20;
 const VDL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
 
+/// The nodes' log does not reach back to this time.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "could not read the log back to the last transaction before {0}; `quorumctl volume restore` reaches further"
+)]
+pub struct LogGone(Timestamp);
+
 /// The part of the log that has been searched.
 struct Search {
     time: Timestamp,
@@ -43,11 +50,7 @@ pub async fn find(config: &ClientConfig, time: Timestamp) -> Result<RangeInclusi
     let step = STEP_BYTES.min(volume.facts.wal_segment_bytes.into());
     let (mut start, mut unsearched) = (volume.vdl, Vec::new());
     let last_end = loop {
-        let gone = || {
-            format!(
-                "could not read the log back to the last transaction before {time}; `quorumctl volume restore` reaches further"
-            )
-        };
+        let gone = || LogGone(time);
         let end = start;
         start = Lsn(end.0.checked_sub(1).with_context(gone)? / step * step);
         let (mut reader, mut wal) = (read_wal(&volume, start, end, &transport)?, Vec::new());

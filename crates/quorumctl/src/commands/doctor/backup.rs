@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use archive::{Archive, ArchiveError, Location, Timestamp};
-use client::{ArchiveWatch, LocatedVolume};
+use client::{ArchiveWatch, LocatedVolume, NodeReport};
 use types::{ArchiveReport, VolumeId};
 
 use super::DoctorCommand;
@@ -15,6 +15,12 @@ const GIVE_ACCESS: &str = "run this command where the archive can be read, with 
 const FIND_IT: &str = "check the mount here and on the nodes; if objects are lost, move the volume's folder away and run quorumctl archive init";
 
 pub async fn examine(located: &LocatedVolume, command: &DoctorCommand) -> Finding {
+    if is_closed_on_archiving_nodes(located) {
+        return Finding::ok(
+            Check::Archive,
+            "the volume was closed with nothing left to archive; not listed",
+        );
+    }
     let health = archive_health(located);
     if let Some((problem, remedy)) = health.problem.zip(health.remedy) {
         return match health.is_configured {
@@ -46,6 +52,16 @@ pub async fn examine(located: &LocatedVolume, command: &DoctorCommand) -> Findin
         Ok(Err(error)) => unknown(format!("the archive cannot be read from here: {error}")),
         Err(_) => unknown(format!("{} does not answer", report.url)),
     }
+}
+
+/// Closed segments have no report. A node keeps a segment open while its archive is behind.
+fn is_closed_on_archiving_nodes(located: &LocatedVolume) -> bool {
+    let nodes = located.reports.iter().filter_map(NodeReport::status);
+    located.has_read_quorum()
+        && located.members().all(|(_, status)| status.is_closed)
+        && nodes
+            .filter(|node| !node.segments.is_empty())
+            .all(|node| node.has_archive == Some(true))
 }
 
 async fn list(

@@ -34,6 +34,9 @@ pub struct DoctorCommand {
     /// Leave out these checks, separated by commas
     #[arg(long, value_enum, value_name = "CHECK", value_delimiter = ',')]
     ignore: Vec<Check>,
+    /// Neither open idle volumes nor keep them open. The archives of closed ones are then not listed
+    #[arg(long)]
+    leave_closed: bool,
     /// The file with the settings of the archive's store, as for the nodes
     #[arg(long, value_name = "FILE")]
     archive_credentials: Option<PathBuf>,
@@ -62,7 +65,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &DoctorCommand) -> Result
             "quorumctl pki token issues and renews tokens",
         ));
     }
-    let examinations = stream::iter(volumes.values()).map(|found| volume::examine(&found.config, command));
+    let examinations = stream::iter(volumes.values()).map(|found| volume::examine(found, command));
     let mut servers = Vec::new();
     for examined in examinations
         .buffered(CONCURRENT_VOLUMES)

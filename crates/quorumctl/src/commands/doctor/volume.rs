@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use api::Policy;
 use client::{ClientConfig, Copies, LocatedVolume, ServerList, locate_volume, observe_volume};
 use quorum::QuorumSet;
 use quorum::succession::{Readiness, ServerReport};
+use serde::Deserialize;
 
 use super::finding::{Check, Finding};
 use super::{DoctorCommand, backup};
+use crate::commands::heal::FoundVolume;
 use crate::output::bytes;
 
 /// How much durable log a member may lack under load.
@@ -21,8 +24,14 @@ pub struct Examined {
     pub servers: Vec<ServerReport>,
 }
 
-pub async fn examine(config: &ClientConfig, command: &DoctorCommand) -> Examined {
-    let (mut examined, located) = (Examined::default(), locate_volume(config).await);
+pub async fn examine(found: &FoundVolume<'_>, command: &DoctorCommand) -> Examined {
+    let (mut examined, config) = (Examined::default(), &found.config);
+    let located = match config.volume.filter(|_| command.leave_closed) {
+        Some(volume) => {
+            LocatedVolume::among(found.reports, volume).context("none of its segments can be opened")
+        }
+        None => locate_volume(config).await.map_err(Into::into),
+    };
     match &located {
         Ok(located) => examined = examine_located(config, located, command).await,
         Err(error) => examined
@@ -45,12 +54,30 @@ async fn examine_located(
     if !command.ignore.contains(&Check::Archive) {
         findings.push(backup::examine(located, command).await);
     }
-    let servers = list_servers(config, located).await;
+    let servers = if command.leave_closed && !located.is_leased() {
+        Ok(Vec::new())
+    } else {
+        list_servers(config, located).await
+    };
+    let policy = managed_policy(located);
     let unknown = |message, remedy| {
         [Check::Successor, Check::Settings].map(|check| Finding::unknown(check, message, remedy))
     };
     match servers.as_deref() {
         Err(_) => findings.extend(unknown("too few nodes answer to list the servers", START_NODES)),
+        Ok([]) if policy.is_some() => findings.extend([Check::Successor, Check::Settings].map(|check| {
+            Finding::ok(
+                check,
+                "no server is running; the supervisor starts one when it is needed",
+            )
+        })),
+        Ok(servers) if policy.is_some_and(|policy| policy.replicas.min == 0) => {
+            findings.push(Finding::ok(
+                Check::Successor,
+                "the supervisor starts a new writer after a failure",
+            ));
+            findings.extend(settings(servers));
+        }
         Ok([]) => findings.extend(unknown(
             "no server is running",
             "start the writer; if it is stopped on purpose, choose another volume with --volume",
@@ -61,6 +88,16 @@ async fn examine_located(
         findings,
         servers: servers.unwrap_or_default(),
     }
+}
+
+/// Returns the policy of a database whose servers a supervisor runs.
+fn managed_policy(located: &LocatedVolume) -> Option<Policy> {
+    #[derive(Deserialize)]
+    struct Record {
+        policy: Policy,
+    }
+    let Record { policy } = serde_json::from_slice(&located.record()?.content).ok()?;
+    policy.is_managed.then_some(policy)
 }
 
 async fn list_servers(config: &ClientConfig, located: &LocatedVolume) -> Result<Vec<ServerReport>> {

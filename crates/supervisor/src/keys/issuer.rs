@@ -1,0 +1,244 @@
+//! Issues the credentials of computes and gateways. None of them is stored.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use agent::messages::Credentials;
+use anyhow::{Context, Result, ensure};
+use api::{KeyPair, NodeCredentials, Route, Routes};
+use quorumctl::authority::{Issued, Subject, sign_certificate, sign_token};
+use ring::digest::{SHA256, digest};
+use tls::Certificate;
+use token::{Claims, Role};
+use types::VolumeId;
+
+use super::node_access::{NodeAccess, authority_files};
+use super::renewal::{Renewed, Terms};
+use super::secret::{ADMIN_TOKEN, GATEWAY_TOKEN, Secret, read};
+use crate::record::{Record, Stage};
+
+const LIFETIMES: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::from_hours(3650 * 24);
+const PASSWORD_DIGITS: usize = 32;
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The directory of the supervisor's keys.
+    pub directory: PathBuf,
+    pub data_dir: PathBuf,
+    /// The directory of the nodes' authority. `None` if the nodes have no TLS.
+    pub authority: Option<PathBuf>,
+    pub nodes: Vec<String>,
+    pub gateway_host: String,
+    /// For the tokens and certificates of computes and gateways.
+    pub token_lifetime: Duration,
+}
+
+/// The source of all passwords, tokens and certificates.
+pub struct Keys {
+    options: Options,
+    secret: Secret,
+    authority_files: Vec<PathBuf>,
+    pub(crate) nodes: NodeAccess,
+    computes: Renewed<VolumeId, Credentials>,
+    router_tokens: Renewed<VolumeId, Option<String>>,
+    /// Without a version and routes.
+    gateway: Renewed<(), Routes>,
+}
+
+impl Keys {
+    /// Reads the keys, or creates them at the first start.
+    ///
+    /// # Errors
+    /// An option is invalid, an authority cannot be used, or the keys are not those of the data directory.
+    pub fn open(options: Options) -> Result<Keys> {
+        ensure!(
+            LIFETIMES.contains(&options.token_lifetime),
+            "invalid token lifetime: expected 3 seconds to 3650 days"
+        );
+        let nodes = NodeAccess::open(
+            options.nodes.clone(),
+            options.authority.clone(),
+            &options.data_dir,
+        )?;
+        // This comes first, so that no keys are created in place of a missing mount.
+        nodes.config(None).context("cannot use the nodes' authority")?;
+        if let Some(authority) = &options.authority {
+            check_separate(authority, &options.directory)?;
+        }
+        let authorities = options.authority.iter().chain([&options.directory]);
+        let keys = Keys {
+            secret: Secret::open(&options.directory, &options.data_dir)?,
+            authority_files: authorities
+                .flat_map(|directory| authority_files(directory))
+                .collect(),
+            options,
+            nodes,
+            computes: Renewed::new(),
+            router_tokens: Renewed::new(),
+            gateway: Renewed::new(),
+        };
+        keys.token(VolumeId::random(), Role::Router, &keys.terms()?)?;
+        keys.routes(&[])?;
+        Ok(keys)
+    }
+
+    pub fn admin_token_file(&self) -> PathBuf {
+        self.options.directory.join(ADMIN_TOKEN)
+    }
+
+    pub fn gateway_token_file(&self) -> PathBuf {
+        self.options.directory.join(GATEWAY_TOKEN)
+    }
+
+    /// Returns the password of a database's URI, in hexadecimal digits.
+    pub fn password(&self, volume: VolumeId, generation: u64) -> String {
+        self.secret.derive(&format!("password {volume} {generation}"))[..PASSWORD_DIGITS].to_owned()
+    }
+
+    /// Returns the key with which gateways sign the headers for a database's servers.
+    pub fn gateway_key(&self, volume: VolumeId) -> String {
+        self.secret.derive(&format!("gateway key {volume}"))
+    }
+
+    /// Returns the secrets of a database's computes. They stay equal until a renewal is due.
+    ///
+    /// # Errors
+    /// An authority cannot be used.
+    pub fn credentials(&self, volume: VolumeId) -> Result<Credentials> {
+        let terms = self.terms()?;
+        self.computes.get(volume, &terms, || {
+            Ok(Credentials {
+                nodes: self.options.nodes.clone(),
+                node_credentials: self.node_credentials("compute", &terms)?,
+                token: self.token(volume, Role::Compute, &terms)?,
+                server: self.server_certificate("compute", &[format!("{volume}.compute.invalid")], &terms)?,
+                gateway_key: self.gateway_key(volume),
+                replication_password: self.secret.derive(&format!("replication password {volume}")),
+            })
+        })
+    }
+
+    /// Returns the routes to those of the databases that are neither being created nor deleted.
+    ///
+    /// # Errors
+    /// An authority cannot be used.
+    pub fn routes(&self, records: &[Record]) -> Result<Routes> {
+        let terms = self.terms()?;
+        let mut routes = self
+            .gateway
+            .get((), &terms, || self.gateway_credentials(&terms))?;
+        for record in records {
+            let is_stopped = match record.stage {
+                Stage::Creating | Stage::Deleting => continue,
+                Stage::Ready => false,
+                Stage::Stopped => true,
+            };
+            let volume = record.volume;
+            routes.routes.push(Route {
+                name: record.name.clone(),
+                volume: volume.0,
+                key: self.gateway_key(volume),
+                token: self
+                    .router_tokens
+                    .get(volume, &terms, || self.token(volume, Role::Router, &terms))?,
+                allowed_networks: record.policy.allowed_networks.clone(),
+                ignored_roles: record.policy.ignored_roles.clone(),
+                is_managed: record.policy.is_managed,
+                is_stopped,
+            });
+        }
+        routes.routes.sort_by_key(|route| route.volume);
+        routes.version = hex::encode(digest(&SHA256, &serde_json::to_vec(&routes)?));
+        Ok(routes)
+    }
+
+    /// Identifies the secret without revealing it.
+    pub(crate) fn fingerprint(&self) -> String {
+        self.secret.fingerprint()
+    }
+
+    /// Drops the credentials of a volume that is gone.
+    pub(crate) fn forget(&self, volume: VolumeId) {
+        self.computes.forget(&volume);
+        self.router_tokens.forget(&volume);
+        self.nodes.forget(volume);
+    }
+
+    fn terms(&self) -> Result<Terms> {
+        Ok(Terms::current(
+            self.options.token_lifetime.try_into()?,
+            &self.authority_files,
+        ))
+    }
+
+    fn gateway_credentials(&self, terms: &Terms) -> Result<Routes> {
+        let host = self.options.gateway_host.trim_matches(['[', ']']);
+        ensure!(
+            tls::is_valid_host(host),
+            "invalid gateway {host:?}: expected a host name or an IP address"
+        );
+        let mut hosts = vec![host.to_owned()];
+        if host.parse::<IpAddr>().is_err() {
+            hosts.push(format!("*.{host}"));
+        }
+        Ok(Routes {
+            version: String::new(),
+            nodes: self.options.nodes.clone(),
+            node_credentials: self.node_credentials("gateway", terms)?,
+            certificate: self.server_certificate(host, &hosts, terms)?,
+            compute_authority: read(&self.options.directory.join("ca.pem"))?,
+            host: self.options.gateway_host.clone(),
+            routes: Vec::new(),
+        })
+    }
+
+    fn server_certificate(&self, name: &str, hosts: &[String], terms: &Terms) -> Result<KeyPair> {
+        let Issued { certificate, key } = sign_certificate(
+            &self.options.directory,
+            name,
+            Subject::Server { hosts },
+            terms.lifetime,
+        )?;
+        Ok(KeyPair { certificate, key })
+    }
+
+    fn node_credentials(&self, name: &str, terms: &Terms) -> Result<Option<NodeCredentials>> {
+        let Some(authority) = &self.options.authority else {
+            return Ok(None);
+        };
+        let Issued { certificate, key } =
+            sign_certificate(authority, name, Subject::Compute, terms.lifetime)?;
+        Ok(Some(NodeCredentials {
+            authority: read(&authority.join("ca.pem"))?,
+            client: KeyPair { certificate, key },
+        }))
+    }
+
+    fn token(&self, volume: VolumeId, role: Role, terms: &Terms) -> Result<Option<String>> {
+        let claims = Claims {
+            volume,
+            role,
+            bearer: format!("supervised {role}"),
+            expires: terms.expiry(),
+        };
+        let authority = self.options.authority.as_ref();
+        Ok(authority
+            .map(|authority| sign_token(authority, &claims))
+            .transpose()?)
+    }
+}
+
+/// A server certificate of the nodes' authority would pass for a node's.
+fn check_separate(authority: &Path, keys: &Path) -> Result<()> {
+    let trusted = Certificate::read_all(&authority.join("ca.pem"))?;
+    let own = Certificate::read_all(&keys.join("ca.pem")).unwrap_or_default();
+    ensure!(
+        own.iter()
+            .all(|own| trusted.iter().all(|other| other.public_key != own.public_key)),
+        "the nodes trust the authority in {}: give the supervisor's keys a directory of their own",
+        keys.display()
+    );
+    Ok(())
+}

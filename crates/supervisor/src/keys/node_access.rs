@@ -1,0 +1,148 @@
+//! The supervisor's own credentials for the nodes. They are files, because `quorumctl` uses them too.
+//!
+//! ```text
+//! credentials/observer.pem    with a node's rights, to list all volumes; valid for no real host
+//!             client.pem      for changes, together with a token
+//!             VOLUME.token
+//! ```
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+use client::{ClientConfig, Timeouts, Transport};
+use pgdata::write_atomically;
+use quorumctl::authority::{Subject, sign_certificate, sign_token};
+use time::Duration;
+use tls::{Tls, TlsFiles};
+use token::{Claims, Role, TokenFile};
+use types::VolumeId;
+
+use super::create_private_dir;
+use super::renewal::{Renewed, Terms};
+
+/// Outlasts any restore, and stays clear of the warnings before an expiry.
+const LIFETIME: Duration = Duration::days(90);
+/// How long to retry while too few nodes answer.
+const QUORUM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
+pub struct NodeAccess {
+    nodes: Vec<String>,
+    authority: Option<PathBuf>,
+    directory: PathBuf,
+    certificates: Renewed<&'static str, (TlsFiles, Tls)>,
+    tokens: Renewed<VolumeId, TokenFile>,
+}
+
+/// Returns the files whose change calls for new credentials.
+pub fn authority_files(authority: &Path) -> [PathBuf; 3] {
+    ["ca.pem", "ca.key", "token.key"].map(|name| authority.join(name))
+}
+
+impl NodeAccess {
+    pub fn open(nodes: Vec<String>, authority: Option<PathBuf>, data_dir: &Path) -> Result<NodeAccess> {
+        let directory = data_dir.join("credentials");
+        create_private_dir(&directory)?;
+        Ok(NodeAccess {
+            nodes,
+            authority,
+            directory,
+            certificates: Renewed::new(),
+            tokens: Renewed::new(),
+        })
+    }
+
+    /// Returns the configuration for changing one volume, or else for reading all.
+    pub fn config(&self, volume: Option<VolumeId>) -> Result<ClientConfig> {
+        let transport = Transport {
+            timeouts: Timeouts {
+                quorum: QUORUM_TIMEOUT,
+                ..Timeouts::default()
+            },
+            tls: self.certificate(volume)?.map(|(_, tls)| tls),
+            token: volume.map_or(Ok(None), |volume| self.token(volume))?,
+        };
+        Ok(ClientConfig {
+            nodes: self.nodes.clone(),
+            volume,
+            transport,
+        })
+    }
+
+    /// Gives `quorumctl` the same configuration.
+    pub fn add_flags(&self, command: &mut Command, volume: Option<VolumeId>) -> Result<()> {
+        command.args(["--nodes", &self.nodes.join(",")]);
+        if let Some((files, _)) = self.certificate(volume)? {
+            command.arg("--tls-ca").arg(files.authority);
+            command.arg("--tls-cert").arg(files.certificate);
+            command.arg("--tls-key").arg(files.key);
+        }
+        if let Some(volume) = volume {
+            command.args(["--volume", &volume.to_string()]);
+            if let Some(token) = self.token(volume)? {
+                command.arg("--token").arg(token.path());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the nodes have no TLS.
+    pub fn token(&self, volume: VolumeId) -> Result<Option<TokenFile>> {
+        let Some(authority) = &self.authority else {
+            return Ok(None);
+        };
+        let terms = Terms::current(LIFETIME, &authority_files(authority));
+        let issue = || {
+            let claims = Claims {
+                volume,
+                role: Role::Compute,
+                bearer: "supervisor".to_owned(),
+                expires: terms.expiry(),
+            };
+            write_atomically(
+                &self.token_path(volume),
+                sign_token(authority, &claims)?.as_bytes(),
+            )?;
+            Ok(TokenFile::new(self.token_path(volume)))
+        };
+        self.tokens.get(volume, &terms, issue).map(Some)
+    }
+
+    pub fn forget(&self, volume: VolumeId) {
+        // There is none without TLS.
+        drop(fs::remove_file(self.token_path(volume)));
+        self.tokens.forget(&volume);
+    }
+
+    fn token_path(&self, volume: VolumeId) -> PathBuf {
+        self.directory.join(format!("{volume}.token"))
+    }
+
+    fn certificate(&self, volume: Option<VolumeId>) -> Result<Option<(TlsFiles, Tls)>> {
+        let Some(authority) = &self.authority else {
+            return Ok(None);
+        };
+        let hosts = &["supervisor.invalid".to_owned()];
+        let (name, subject) = match volume {
+            Some(_) => ("client.pem", Subject::Compute),
+            None => ("observer.pem", Subject::Node { hosts }),
+        };
+        let issue = || {
+            // Certificate and key share a file, so that they are replaced together.
+            let (issued, path) = (
+                sign_certificate(authority, "supervisor", subject, LIFETIME)?,
+                self.directory.join(name),
+            );
+            write_atomically(&path, (issued.certificate + &issued.key).as_bytes())?;
+            let files = TlsFiles {
+                authority: authority.join("ca.pem"),
+                certificate: path.clone(),
+                key: path,
+            };
+            Ok((files.clone(), Tls::load(files)?))
+        };
+        let terms = Terms::current(LIFETIME, &authority_files(authority));
+        self.certificates.get(name, &terms, issue).map(Some)
+    }
+}

@@ -1,0 +1,194 @@
+//! Creates the volume of a new database or a branch.
+//!
+//! ```text
+//! check the name ─▶ note the intent ─▶ make the volume ─▶ save the record
+//! ```
+//! Without the note, a repeated request could not tell its own volume from a foreign one of that name.
+
+use api::{DatabaseName, Problem};
+use client::{Copies, NewClone, clone_volume, create_volume, with_name_lock};
+use quorum::segment::ANY_CLUSTER;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
+use types::{VolumeId, VolumeName};
+
+use super::Volumes;
+use super::handle::OTHER_KEYS_REMEDY;
+use super::point_in_time::resolve_time;
+use super::survey::Survey;
+use crate::record::{Record, Stage};
+
+/// The complete copies with which a clone or a restore counts as finished.
+const WRITE_QUORUM: usize = 4;
+
+/// The first content of a volume.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+enum Source {
+    Empty,
+    Present(VolumeId),
+    /// With an absolute time.
+    Past(VolumeId, String),
+}
+
+/// A creation that has begun.
+#[derive(Serialize, Deserialize)]
+pub struct Intent {
+    pub volume: VolumeId,
+    source: Source,
+}
+
+impl Volumes {
+    /// Creates an empty volume with the record. The result has the UUID of an interrupted attempt, if there was one.
+    ///
+    /// # Errors
+    /// `conflict` if the name is taken; `unavailable` unless six nodes are ready.
+    pub async fn create(&self, record: Record) -> Result<Record, Problem> {
+        self.establish(record, Source::Empty).await
+    }
+
+    /// Like [`Volumes::create`], with the content of `original`, now or at an earlier time. Four nodes are enough.
+    ///
+    /// # Errors
+    /// Also `invalid` if the time cannot be read, is in the future, or is no longer kept.
+    pub async fn branch(
+        &self,
+        mut record: Record,
+        original: VolumeId,
+        time: Option<String>,
+    ) -> Result<Record, Problem> {
+        let time = time.as_deref().map(resolve_time).transpose()?;
+        if let Some(origin) = &mut record.origin {
+            origin.time.clone_from(&time);
+        }
+        let source = time.map_or(Source::Present(original), |time| Source::Past(original, time));
+        self.establish(record, source).await
+    }
+
+    async fn establish(&self, mut record: Record, source: Source) -> Result<Record, Problem> {
+        let _name = self.lock_name(&record.name).await;
+        let name: VolumeName = record.name.as_str().parse().map_err(Problem::invalid)?;
+        let survey = self.refresh().await?;
+        if let Some(known) = self.catalog().records().find(|known| known.name == record.name) {
+            if known.stage == Stage::Creating && known.origin == record.origin {
+                return Ok(known.clone());
+            }
+            return Err(Problem::conflict(format!("database {name} already exists")));
+        }
+        record.stage = Stage::Creating;
+        record.volume = self
+            .resume(&survey, &record.name, &source)?
+            .unwrap_or(record.volume);
+        let volume = record.volume;
+        self.clear_name(&survey, &name, volume).await?;
+        if !survey.lists(volume) {
+            let intent = Intent { volume, source };
+            self.catalog()
+                .save_intent(&record.name, &intent)
+                .map_err(Problem::unavailable)?;
+            if let Err(problem) = self.make(&intent, &name).await {
+                if problem.kind == api::ProblemKind::Invalid {
+                    self.catalog().remove_intent(&record.name);
+                    self.0.keys.forget(volume);
+                }
+                return Err(problem);
+            }
+        }
+        self.store(&record).await.map(|()| record)
+    }
+
+    /// Returns the volume of an interrupted attempt, if it is complete or has no segment yet. Otherwise marks it as deleted.
+    fn resume(
+        &self,
+        survey: &Survey,
+        name: &DatabaseName,
+        source: &Source,
+    ) -> Result<Option<VolumeId>, Problem> {
+        let mut catalog = self.catalog();
+        let Some(earlier) = catalog
+            .intent(name)
+            .filter(|earlier| !catalog.deleted.contains(&earlier.volume))
+        else {
+            return Ok(None);
+        };
+        let located = survey.located.get(&earlier.volume);
+        // Somebody has adopted it, or started a server on it.
+        if located
+            .is_some_and(|it| it.record().is_some() || it.members().any(|(_, status)| status.owner.is_some()))
+        {
+            return Ok(None);
+        }
+        let is_finished = |copies: &Copies| {
+            copies.are_complete() || (*source != Source::Empty && copies.complete >= WRITE_QUORUM)
+        };
+        let is_usable = located.map_or(!survey.lists(earlier.volume), |it| {
+            Copies::of(&it.reports).iter().any(is_finished)
+        });
+        if earlier.source == *source && is_usable {
+            return Ok(Some(earlier.volume));
+        }
+        if !survey.is_nearly_complete() {
+            return Err(survey.too_few_answers());
+        }
+        catalog
+            .mark_deleted(earlier.volume)
+            .map_err(Problem::unavailable)?;
+        Ok(None)
+    }
+
+    /// Checks that no volume but `own` has the name, and removes the remains of deleted ones that had it.
+    async fn clear_name(&self, survey: &Survey, name: &VolumeName, own: VolumeId) -> Result<(), Problem> {
+        if let Some(other) = self.named(survey, name).into_iter().find(|other| *other != own) {
+            return Err(Problem::conflict(match self.catalog().unusable.get(&other) {
+                Some(problem) => format!("{problem}: {OTHER_KEYS_REMEDY}"),
+                None => {
+                    format!("volume {other} has the name {name}: choose another name, or adopt that volume")
+                }
+            }));
+        }
+        for listed in survey.listed.named(name).0 {
+            self.finish_deletion(listed.volume).await?;
+        }
+        Ok(())
+    }
+
+    async fn make(&self, intent: &Intent, name: &VolumeName) -> Result<(), Problem> {
+        let config = self.config(Some(intent.volume))?;
+        let made = match &intent.source {
+            Source::Empty => with_name_lock(&config, name, self.make_empty(intent.volume, name)).await,
+            Source::Present(original) => {
+                with_name_lock(&config, name, self.make_clone(intent.volume, name, *original)).await
+            }
+            // quorumctl locks the name itself.
+            Source::Past(original, time) => {
+                return self.make_past(intent.volume, name, *original, time).await;
+            }
+        };
+        made.map_err(Problem::unavailable)?
+    }
+
+    async fn make_empty(&self, volume: VolumeId, name: &VolumeName) -> Result<(), Problem> {
+        let (config, name) = (self.config(Some(volume))?, name.clone());
+        // The future is not `Send`.
+        let create =
+            move || Handle::current().block_on(create_volume(&config, ANY_CLUSTER, Some(&name), &|_| {}));
+        let created = spawn_blocking(create).await.map_err(Problem::unavailable)?;
+        created.map(drop).map_err(Problem::unavailable)
+    }
+
+    async fn make_clone(
+        &self,
+        volume: VolumeId,
+        name: &VolumeName,
+        original: VolumeId,
+    ) -> Result<(), Problem> {
+        let new = NewClone {
+            volume,
+            name: Some(name.clone()),
+            until: None,
+            token: self.config(Some(volume))?.transport.token,
+        };
+        let cloned = clone_volume(&self.config(Some(original))?, &new).await;
+        cloned.map(drop).map_err(Problem::unavailable)
+    }
+}

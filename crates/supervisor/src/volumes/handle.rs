@@ -1,0 +1,178 @@
+//! The state that all work on volumes shares, and the saving and finding of records.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use api::{DatabaseName, Diagnosis, Problem};
+use client::{ClientConfig, NodeWatch, save_record};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use types::{PgMajor, VolumeId, VolumeName};
+
+use super::catalog::Catalog;
+use super::servers::ServerLists;
+use super::survey::Survey;
+use crate::keys::Keys;
+use crate::record::{Record, Stage};
+
+pub(super) const OTHER_KEYS_REMEDY: &str = "restore the former keys, remove keys.id from the data directory, and restart the supervisor; if they are lost, adopt each database again";
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub data_dir: PathBuf,
+    /// The path of the program.
+    pub quorumctl: PathBuf,
+    /// How long a member may be unavailable before it is replaced.
+    pub replace_after: Duration,
+    pub archive_credentials: Option<PathBuf>,
+    pub archive_key: Option<PathBuf>,
+}
+
+/// The volumes of all databases. Every call may be canceled or repeated.
+#[derive(Clone)]
+pub struct Volumes(pub(super) Arc<Shared>);
+
+pub(super) struct Shared {
+    pub keys: Arc<Keys>,
+    pub options: Options,
+    pub watch: AsyncMutex<NodeWatch>,
+    pub last_survey: Mutex<Option<Arc<Survey>>>,
+    pub last_diagnosis: AsyncMutex<Option<(Instant, Diagnosis)>>,
+    pub server_lists: ServerLists,
+    catalog: Mutex<Catalog>,
+    name_locks: Mutex<BTreeMap<DatabaseName, Weak<AsyncMutex<()>>>>,
+}
+
+impl Volumes {
+    /// # Errors
+    /// The data directory cannot be used.
+    pub fn new(keys: Arc<Keys>, options: Options) -> anyhow::Result<Volumes> {
+        Ok(Volumes(Arc::new(Shared {
+            catalog: Mutex::new(Catalog::open(&options.data_dir, keys.fingerprint())?),
+            keys,
+            options,
+            watch: AsyncMutex::default(),
+            last_survey: Mutex::default(),
+            last_diagnosis: AsyncMutex::default(),
+            server_lists: ServerLists::default(),
+            name_locks: Mutex::default(),
+        })))
+    }
+
+    /// Returns the last known records, without asking the nodes.
+    pub fn cached(&self) -> Vec<Record> {
+        self.catalog().records().cloned().collect()
+    }
+
+    /// Returns the records of all databases. One is left out only if its volume is certainly gone. Opens no segment.
+    ///
+    /// # Errors
+    /// `unavailable` if too few nodes answer; `conflict` if they have only databases of other keys.
+    pub async fn discover(&self) -> Result<Vec<Record>, Problem> {
+        self.refresh().await?;
+        let records = self.cached();
+        match self.catalog().unusable.values().next() {
+            Some(problem) if records.is_empty() => {
+                Err(Problem::conflict(format!("{problem}: {OTHER_KEYS_REMEDY}")))
+            }
+            _ => Ok(records),
+        }
+    }
+
+    /// Stores a record in its volume. This needs no writer, and disturbs none.
+    ///
+    /// # Errors
+    /// `unavailable` without a write quorum. The record may count anyway.
+    pub async fn save(&self, record: &Record) -> Result<(), Problem> {
+        let _name = self.lock_name(&record.name).await;
+        let saved = self.store(record).await;
+        // Full disks or an interrupted deletion may have left too few segments for a save.
+        if saved.is_err() && record.stage == Stage::Deleting && self.reaches_nearly_all().await? {
+            return Ok(());
+        }
+        saved
+    }
+
+    /// Returns the volume with this UUID or name, and its major version.
+    ///
+    /// # Errors
+    /// There is no such volume, there are several, or it has no content.
+    pub async fn find(&self, text: &str) -> Result<(VolumeId, PgMajor), Problem> {
+        let survey = self.refresh().await?;
+        let volumes = match text.parse() {
+            Ok(uuid) => vec![VolumeId(uuid)],
+            Err(_) => self.named(&survey, &text.parse().map_err(Problem::invalid)?),
+        };
+        let located = match volumes[..] {
+            [] => None,
+            [volume] => survey
+                .located
+                .get(&volume)
+                .filter(|_| !self.catalog().deleted.contains(&volume)),
+            _ => {
+                return Err(Problem::conflict(format!(
+                    "several volumes are named {text}: use a UUID"
+                )));
+            }
+        };
+        let located =
+            located.ok_or_else(|| Problem::not_found(format!("the storage nodes have no volume {text}")))?;
+        let facts = located.members().find_map(|(_, status)| status.facts);
+        let facts = facts.ok_or_else(|| {
+            Problem::conflict(format!("volume {text} has no content yet: start its server once"))
+        })?;
+        Ok((located.volume, facts.pg_major))
+    }
+
+    /// The caller has locked the name.
+    pub(super) async fn store(&self, record: &Record) -> Result<(), Problem> {
+        let content = serde_json::to_vec(&self.catalog().stored(record)).map_err(Problem::invalid)?;
+        let saved = save_record(&self.config(Some(record.volume))?, content).await;
+        self.catalog()
+            .put(saved.map_err(Problem::unavailable)?, record.clone());
+        Ok(())
+    }
+
+    /// Updates the catalog with a new survey, which most nodes must answer.
+    pub(super) async fn refresh(&self) -> Result<Arc<Survey>, Problem> {
+        let survey = self.survey(Duration::ZERO).await?;
+        let gone = self.catalog().update(&survey);
+        gone.into_iter().for_each(|volume| self.0.keys.forget(volume));
+        survey.check_answered().map(|()| survey)
+    }
+
+    /// Returns the volumes with this name, apart from deleted ones.
+    pub(super) fn named(&self, survey: &Survey, name: &VolumeName) -> Vec<VolumeId> {
+        let volumes = survey
+            .listed
+            .named(name)
+            .0
+            .into_iter()
+            .map(|listed| listed.volume);
+        volumes
+            .filter(|volume| !self.catalog().deleted.contains(volume))
+            .collect()
+    }
+
+    /// Waits until no other call creates or saves the database of this name.
+    pub(super) async fn lock_name(&self, name: &DatabaseName) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.0.name_locks.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(name.clone(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+
+    pub(super) fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        self.0.catalog.lock()
+    }
+
+    pub(super) fn config(&self, volume: Option<VolumeId>) -> Result<ClientConfig, Problem> {
+        self.0.keys.nodes.config(volume).map_err(Problem::unavailable)
+    }
+}

@@ -1,0 +1,66 @@
+//! Lists the servers of a volume, and orders failovers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::Problem;
+use client::ServerList;
+use parking_lot::Mutex;
+use quorum::succession::ServerReport;
+use types::{ComputeId, VolumeId};
+
+use super::Volumes;
+use super::quorumctl::run;
+
+/// How long to use the connections to a volume's members, which may be replaced.
+const LIST_LIFETIME: Duration = Duration::from_mins(1);
+
+/// The connections for the volumes whose servers were listed lately.
+#[derive(Default)]
+pub struct ServerLists(Mutex<BTreeMap<VolumeId, (Instant, Arc<ServerList>)>>);
+
+impl ServerLists {
+    pub fn expire(&self) {
+        self.0
+            .lock()
+            .retain(|_, (since, _)| since.elapsed() < LIST_LIFETIME);
+    }
+}
+
+impl Volumes {
+    /// Returns the running servers. This keeps the volume's segments open.
+    ///
+    /// # Errors
+    /// `unavailable` without a write quorum.
+    pub async fn servers(&self, volume: VolumeId) -> Result<Vec<ServerReport>, Problem> {
+        let lists = &self.0.server_lists.0;
+        let known = lists.lock().get(&volume).cloned();
+        let list = match known {
+            Some((_, list)) => list,
+            None => {
+                let config = self.config(Some(volume))?;
+                let observed = client::observe_volume(&config).await;
+                let list = ServerList::new(observed.map_err(Problem::unavailable)?, &config.transport);
+                let list = Arc::new(list.map_err(Problem::unavailable)?);
+                lists.lock().insert(volume, (Instant::now(), Arc::clone(&list)));
+                list
+            }
+        };
+        let servers = list.servers().await;
+        if servers.is_err() {
+            lists.lock().remove(&volume);
+        }
+        servers.map_err(Problem::unavailable)
+    }
+
+    /// Returns when the replica `to` has become the writer.
+    ///
+    /// # Errors
+    /// `unavailable` if it is not running, is not fit, or has not taken over within a minute.
+    pub async fn failover(&self, volume: VolumeId, to: ComputeId) -> Result<(), Problem> {
+        let mut command = self.quorumctl(Some(volume))?;
+        command.args(["failover", "--to", &to.to_string()]);
+        run(command).await?.check()
+    }
+}

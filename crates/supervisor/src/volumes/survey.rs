@@ -1,0 +1,108 @@
+//! The status of all segments at one moment.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::Problem;
+use client::{LocatedVolume, NodeReport, VolumeList};
+use types::VolumeId;
+
+use super::Volumes;
+
+/// How long to wait for a node, beyond the time for connecting.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// With more silent nodes, a read quorum of a volume may go unseen.
+const MAX_SILENT: usize = 2;
+
+pub struct Survey {
+    pub began: Instant,
+    /// Includes the volumes whose segments are all too damaged to be located.
+    pub listed: VolumeList,
+    pub located: BTreeMap<VolumeId, LocatedVolume>,
+    /// A line for each node that has not answered.
+    pub silent: Vec<String>,
+    answered: usize,
+}
+
+impl Survey {
+    fn of(reports: &[NodeReport], began: Instant) -> Survey {
+        let listed = VolumeList::of(reports);
+        let located = listed
+            .0
+            .iter()
+            .filter_map(|listed| Some((listed.volume, LocatedVolume::among(reports, listed.volume)?)));
+        let silent = Vec::from_iter(
+            reports
+                .iter()
+                .filter_map(|report| Some(format!("{} {}", report.address, report.outcome.as_ref().err()?))),
+        );
+        Survey {
+            began,
+            located: located.collect(),
+            listed,
+            answered: reports.len() - silent.len(),
+            silent,
+        }
+    }
+
+    pub fn lists(&self, volume: VolumeId) -> bool {
+        self.listed
+            .0
+            .binary_search_by_key(&volume, |listed| listed.volume)
+            .is_ok()
+    }
+
+    /// Whether no node has a segment of the volume.
+    pub fn is_gone(&self, volume: VolumeId) -> bool {
+        self.silent.is_empty() && !self.lists(volume)
+    }
+
+    /// Whether the silent nodes are too few for a read quorum.
+    pub fn is_nearly_complete(&self) -> bool {
+        self.silent.len() <= MAX_SILENT && self.answered > self.silent.len()
+    }
+
+    /// Checks that most nodes have answered.
+    pub fn check_answered(&self) -> Result<(), Problem> {
+        if self.answered > self.silent.len() {
+            Ok(())
+        } else {
+            Err(self.too_few_answers())
+        }
+    }
+
+    pub fn too_few_answers(&self) -> Problem {
+        Problem::unavailable(format!(
+            "too few storage nodes answer: {}",
+            self.silent.join("; ")
+        ))
+    }
+}
+
+impl Volumes {
+    /// Returns a survey that began at most `max_age` before the call. Concurrent callers share one.
+    pub(super) async fn survey(&self, max_age: Duration) -> Result<Arc<Survey>, Problem> {
+        let called = Instant::now();
+        let recent = || {
+            self.0
+                .last_survey
+                .lock()
+                .clone()
+                .filter(|last| called.duration_since(last.began) <= max_age)
+        };
+        if let Some(last) = recent() {
+            return Ok(last);
+        }
+        let mut watch = self.0.watch.lock().await;
+        if let Some(last) = recent() {
+            return Ok(last);
+        }
+        let (began, mut config) = (Instant::now(), self.config(None)?);
+        config.transport.timeouts.request = REQUEST_TIMEOUT;
+        let reports = watch.query(&config).await.map_err(Problem::unavailable)?;
+        let survey = Arc::new(Survey::of(&reports, began));
+        *self.0.last_survey.lock() = Some(Arc::clone(&survey));
+        Ok(survey)
+    }
+}
