@@ -56,6 +56,15 @@ pub async fn connect_within(address: &str, tls: Option<&Tls>, limit: Duration) -
     .await
 }
 
+/// Connects to `address`, which is `host:port`, for a protocol that negotiates TLS itself.
+///
+/// # Errors
+/// The address is invalid or cannot be reached.
+pub async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
+    let connected = tcp::connect(&lookup::addresses(address).await?).await;
+    connected.map_err(|error| lookup::explain(address, error))
+}
+
 async fn open(
     address: &Uri,
     tls: Option<&Tls>,

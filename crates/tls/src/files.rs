@@ -78,10 +78,7 @@ impl TlsFiles {
 
     /// Returns a stamp that changes when a file is replaced or modified.
     pub(crate) fn stamp(&self) -> Stamp {
-        [&self.authority, &self.certificate, &self.key].map(|path| {
-            let file = std::fs::metadata(path).ok()?;
-            Some((file.ino(), file.modified().ok()?))
-        })
+        [&self.authority, &self.certificate, &self.key].map(|path| file_stamp(path))
     }
 
     pub(crate) fn read(&self) -> Result<Loaded, TlsError> {
@@ -94,8 +91,7 @@ impl TlsFiles {
         let roots = Arc::new(roots);
         let chain = certificates("certificate", &self.certificate)?;
         let dates = Dates::of(&chain, &authorities);
-        let key = PrivateKeyDer::from_pem_slice(&read_pem("key", &self.key)?)
-            .map_err(|error| file_error("key", &self.key, error))?;
+        let key = private_key(&self.key)?;
         let mismatch = |error: rustls::Error| TlsError::Pair {
             certificate: self.certificate.clone(),
             key: self.key.clone(),
@@ -128,8 +124,14 @@ impl TlsFiles {
     }
 }
 
-/// Inode and modification time of each file; `None` for a missing one.
-pub(crate) type Stamp = [Option<(u64, SystemTime)>; 3];
+/// Inode and modification time of a file; `None` for a missing one.
+pub(crate) type FileStamp = Option<(u64, SystemTime)>;
+pub(crate) type Stamp = [FileStamp; 3];
+
+pub(crate) fn file_stamp(path: &Path) -> FileStamp {
+    let file = std::fs::metadata(path).ok()?;
+    Some((file.ino(), file.modified().ok()?))
+}
 
 /// TLS configurations made from the files.
 pub(crate) struct Loaded {
@@ -183,6 +185,10 @@ pub(crate) fn certificates(
         return Err(file_error(what, path, "no PEM certificate found"));
     }
     Ok(certificates)
+}
+
+pub(crate) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    PrivateKeyDer::from_pem_slice(&read_pem("key", path)?).map_err(|error| file_error("key", path, error))
 }
 
 fn file_error(what: &'static str, path: &Path, reason: impl std::fmt::Display) -> TlsError {
