@@ -4,13 +4,15 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::convert::uuid_to_wire;
 use proto::v1;
-use quorum::Monotonic;
 use quorum::succession::{Outlook, Outlooks, ServerReport};
-use types::ComputeId;
+use quorum::{Monotonic, QuorumSet, RequestContext};
+use types::{ComputeId, Epoch, Membership, VolumeId};
 
 use super::outlook_of;
 use crate::channel::NodeClient;
-use crate::{Attachment, CallError, ConfigError, Transport};
+use crate::locate::locate;
+use crate::probe::{WaitFor, probe_addresses};
+use crate::{Attachment, CallError, ClientConfig, ConfigError, LocateError, NodeReport, Transport};
 
 /// Too few segments have answered. Contains a line for each of the others.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -20,8 +22,18 @@ pub struct NoQuorum(pub Vec<String>);
 /// A tool's connections to the segments of a volume.
 #[derive(Debug)]
 pub struct ServerList {
-    attachment: Attachment,
+    volume: VolumeId,
+    epoch: Epoch,
+    membership: Membership,
+    /// In the order of the members.
     nodes: Vec<NodeClient>,
+}
+
+/// The answers of a write quorum.
+struct Listed {
+    servers: Vec<ServerReport>,
+    /// The numbers of the epochs for which a segment has a running lease.
+    leased_epochs: Vec<u64>,
 }
 
 impl ServerList {
@@ -33,7 +45,51 @@ impl ServerList {
         let members = attachment.membership.members.iter();
         let nodes = members.map(|member| NodeClient::new(&member.address, transport));
         let nodes = nodes.collect::<Result<_, _>>()?;
-        Ok(ServerList { attachment, nodes })
+        Ok(ServerList {
+            volume: attachment.volume,
+            epoch: attachment.epoch,
+            membership: attachment.membership,
+            nodes,
+        })
+    }
+
+    /// Finds the members of the configured volume, which may be empty, and opens its segments. After [`NoQuorum`], locate them
+    /// again: they may have been replaced.
+    ///
+    /// # Errors
+    /// See [`LocateError`].
+    pub async fn locate(config: &ClientConfig) -> Result<ServerList, LocateError> {
+        let located = locate(config, None, None, WaitFor::Most).await?;
+        let nodes = located
+            .membership
+            .members
+            .iter()
+            .map(|member| match located.place_of(member) {
+                Some((node, _)) => Ok(node.clone()),
+                None => NodeClient::new(&member.address, &config.transport),
+            });
+        let nodes = nodes.collect::<Result<_, _>>()?;
+        Ok(ServerList {
+            volume: located.volume,
+            epoch: Epoch::NONE,
+            membership: located.membership,
+            nodes,
+        })
+    }
+
+    /// Whether the configured nodes report segments of the volume, and none of them has a running lease. Unlike the other calls,
+    /// this neither opens segments nor keeps them open.
+    ///
+    /// # Errors
+    /// An address is invalid.
+    pub async fn is_unowned(config: &ClientConfig) -> Result<bool, ConfigError> {
+        let reports = probe_addresses(config, None, WaitFor::Most).await?;
+        let segments = reports.iter().flat_map(NodeReport::segments);
+        let mut segments = segments
+            .filter(|status| status.volume == config.volume)
+            .peekable();
+        Ok(segments.peek().is_some()
+            && segments.all(|status| status.is_closed || status.lease_remaining.is_zero()))
     }
 
     /// Returns the servers that have announced themselves in the last seconds, ordered by name.
@@ -41,6 +97,23 @@ impl ServerList {
     /// # Errors
     /// No write quorum answers.
     pub async fn servers(&self) -> Result<Vec<ServerReport>, NoQuorum> {
+        Ok(self.list().await?.servers)
+    }
+
+    /// Like [`Self::servers`], but without a writer that has stopped or whose lease is over.
+    ///
+    /// # Errors
+    /// No write quorum answers.
+    pub async fn running_servers(&self) -> Result<Vec<ServerReport>, NoQuorum> {
+        let Listed {
+            mut servers,
+            leased_epochs,
+        } = self.list().await?;
+        servers.retain(|server| server.is_replica() || leased_epochs.contains(&server.epoch));
+        Ok(servers)
+    }
+
+    async fn list(&self) -> Result<Listed, NoQuorum> {
         self.ask(|node, context| async move {
             let request = v1::GetOutlookRequest {
                 context: Some(context),
@@ -69,24 +142,39 @@ impl ServerList {
     async fn ask<F: Future<Output = Result<Outlook, CallError>>>(
         &self,
         call: impl Fn(NodeClient, v1::Context) -> F,
-    ) -> Result<Vec<ServerReport>, NoQuorum> {
-        let members = self.attachment.membership.members.iter().zip(&self.nodes);
+    ) -> Result<Listed, NoQuorum> {
+        let members = self.membership.members.iter().zip(&self.nodes);
         let mut answers = FuturesUnordered::new();
         for (member, node) in members {
-            let answer = call(node.clone(), self.attachment.context(member.segment).into());
+            let context = RequestContext {
+                volume: self.volume,
+                epoch: self.epoch,
+                membership_version: self.membership.version,
+                segment: member.segment,
+            };
+            let answer = call(node.clone(), context.into());
             answers.push(async move { (member, answer.await) });
         }
         // The answers count as of one moment.
         let moment = Monotonic::default();
-        let mut outlooks = Outlooks::new(self.attachment.quorum());
+        let mut outlooks = Outlooks::new(QuorumSet::of(&self.membership));
+        let mut leased_epochs = Vec::new();
         let mut problems = Vec::new();
         while let Some((member, answer)) = answers.next().await {
             match answer {
-                Ok(outlook) => outlooks.record(member.segment, outlook, moment, moment),
+                Ok(outlook) => {
+                    if !outlook.lease_remaining.is_zero() {
+                        leased_epochs.push(outlook.promised.number);
+                    }
+                    outlooks.record(member.segment, outlook, moment, moment);
+                }
                 Err(error) => problems.push(format!("{} ({}) {error}", member.node, member.address)),
             }
             if outlooks.has_quorum(moment) {
-                return Ok(outlooks.servers(moment));
+                return Ok(Listed {
+                    servers: outlooks.servers(moment),
+                    leased_epochs,
+                });
             }
         }
         Err(NoQuorum(problems))
