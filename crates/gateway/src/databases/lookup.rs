@@ -1,0 +1,93 @@
+//! Asks the nodes for a database's servers while it has clients.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use client::ServerList;
+use quorum::succession::ServerReport;
+use tokio::time::{sleep, timeout};
+
+use super::Database;
+use super::database::POLL_INTERVAL;
+use crate::routes::Routes;
+
+/// How long to pause between lookups while clients are held, and after a failure.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long to keep the view and the connections to the nodes without a client.
+const LINGER: Duration = Duration::from_secs(20);
+
+pub async fn until_unused(database: &Database, routes: &Routes) {
+    let mut nodes = None;
+    let mut asked_at = Instant::now();
+    loop {
+        let interval = if database.held.get() > 0 {
+            Duration::ZERO
+        } else {
+            POLL_INTERVAL
+        };
+        let is_demanded = timeout(interval, database.lookup_demand.notified()).await.is_ok();
+        if is_demanded || database.has_clients() {
+            asked_at = Instant::now();
+            let outcome = look_up(database, routes, &mut nodes).await;
+            publish(database, &outcome, asked_at);
+            sleep(if outcome.is_ok() { MIN_PAUSE } else { RETRY_PAUSE }).await;
+        } else if asked_at.elapsed() >= LINGER {
+            return;
+        }
+    }
+}
+
+async fn look_up(
+    database: &Database,
+    routes: &Routes,
+    nodes: &mut Option<ServerList>,
+) -> Result<Vec<ServerReport>> {
+    let config = || {
+        let table = routes.table().context("there are no routes")?;
+        let route = table
+            .route_of(database.volume)
+            .context("the database has been deleted")?;
+        routes.store.client_config(&table, route)
+    };
+    // A monitor's attempts must not keep a sleeper's segments open.
+    let is_only_monitored = database.users.get() == 0 && database.view.borrow().writer.is_none();
+    if is_only_monitored && ServerList::is_unowned(&config()?).await? {
+        return Ok(Vec::new());
+    }
+    if let Some(known) = nodes {
+        if let Ok(servers) = known.running_servers().await {
+            return Ok(servers);
+        }
+        // Members may have been replaced, or credentials renewed.
+        *nodes = None;
+    }
+    let located = ServerList::locate(&config()?).await?;
+    let servers = located.running_servers().await?;
+    *nodes = Some(located);
+    Ok(servers)
+}
+
+/// After a failure, the last known servers stay in use.
+fn publish(database: &Database, outcome: &Result<Vec<ServerReport>>, asked_at: Instant) {
+    let name = &database.name;
+    database.view.send_if_modified(|view| {
+        let before = view.clone();
+        match outcome {
+            Ok(reports) => view.record_lookup(reports, asked_at),
+            Err(error) => view.lookup_problem = Some(error.to_string().replace('\n', " ")),
+        }
+        if let (None, Some(problem)) = (&before.lookup_problem, &view.lookup_problem) {
+            tracing::warn!("could not look up the servers of {name}: {problem}");
+        }
+        if let Some(writer) = view.writer.as_ref().filter(|_| view.writer != before.writer) {
+            tracing::info!(
+                epoch = writer.epoch,
+                "the writer of {name} is at {:?}",
+                writer.address
+            );
+        }
+        *view != before
+    });
+    database.looked_up_at.send_replace(Some(asked_at));
+}

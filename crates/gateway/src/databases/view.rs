@@ -1,0 +1,150 @@
+//! The gateway's knowledge of one database's servers. No I/O.
+
+use std::net::Ipv6Addr;
+use std::time::{Duration, Instant};
+
+use quorum::succession::{ServerReport, ServerState};
+
+/// How long the nodes may take to list a new writer in place of its predecessor.
+pub const ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(2);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Server {
+    /// `host:port`.
+    pub address: String,
+    pub port: u16,
+    /// `None` if only the supervisor has named the server. It may spell the host in another way than the server does.
+    pub epoch: Option<u64>,
+}
+
+impl Server {
+    pub fn new(host: &str, port: u16, epoch: Option<u64>) -> Server {
+        let address = match host.parse::<Ipv6Addr>() {
+            Ok(host) => format!("[{host}]:{port}"),
+            Err(_) => format!("{host}:{port}"),
+        };
+        Server { address, port, epoch }
+    }
+
+    fn of(report: &ServerReport) -> Option<Server> {
+        Some(Server::new(
+            report.host.as_ref()?,
+            report.port,
+            Some(report.epoch),
+        ))
+    }
+
+    /// Compares addresses, not identities: a new compute may have accepted a client at the address of a listed one.
+    pub fn is_same(&self, other: &Server) -> bool {
+        match self.epoch.and(other.epoch) {
+            Some(_) => self.address == other.address,
+            None => self.port == other.port,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Default, Debug)]
+pub struct View {
+    /// From the nodes' last answer.
+    pub writer: Option<Server>,
+    /// The streaming ones.
+    pub replicas: Vec<Server>,
+    /// The supervisor's last answer and its time, until the nodes know as much.
+    pub woken: Option<(Server, Instant)>,
+    pub lookup_problem: Option<String>,
+    pub wake_problem: Option<String>,
+}
+
+impl View {
+    pub fn record_lookup(&mut self, reports: &[ServerReport], asked_at: Instant) {
+        let streams =
+            |report: &&ServerReport| report.state == ServerState::Streaming && report.claim.is_none();
+        self.replicas = reports.iter().filter(streams).filter_map(Server::of).collect();
+        self.writer = reports
+            .iter()
+            .find(|report| !report.is_replica())
+            .and_then(Server::of);
+        self.woken.take_if(|(woken, at)| {
+            asked_at >= *at + ANNOUNCEMENT_DELAY
+                || self
+                    .writer
+                    .as_ref()
+                    .is_some_and(|writer| writer.address == woken.address)
+        });
+        self.lookup_problem = None;
+        if self.writer.is_some() {
+            self.wake_problem = None;
+        }
+    }
+
+    /// Returns the servers that may be the writer, in the order in which to try them.
+    pub fn writers(&self) -> Vec<Server> {
+        let woken = self.woken.iter().map(|(server, _)| server);
+        let mut writers = Vec::from_iter(self.writer.iter().chain(woken).cloned());
+        writers.dedup_by(|one, other| one.address == other.address);
+        writers
+    }
+
+    pub fn has(&self, server: &Server) -> bool {
+        self.writers()
+            .iter()
+            .chain(&self.replicas)
+            .any(|other| other.is_same(server))
+    }
+
+    /// Whether another server writes under a later epoch. If the former writer is a replica by now, it has ended its old sessions
+    /// itself, and the present ones are readers.
+    pub fn supersedes(&self, server: &Server) -> bool {
+        self.writer
+            .as_ref()
+            .is_some_and(|writer| writer.epoch > server.epoch && !writer.is_same(server))
+            && !self
+                .replicas
+                .iter()
+                .any(|replica| replica.address == server.address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::ComputeId;
+
+    use super::*;
+
+    fn report(state: ServerState, port: u16, epoch: u64) -> ServerReport {
+        ServerReport {
+            host: Some("::1".into()),
+            port,
+            epoch,
+            ..ServerReport::new(ComputeId::random(), state)
+        }
+    }
+
+    #[test]
+    fn only_a_later_epoch_at_another_address_supersedes_a_writer() {
+        let supersedes = |reports: &[ServerReport]| {
+            let mut view = View::default();
+            view.record_lookup(reports, Instant::now());
+            view.supersedes(&Server::new("::1", 1, Some(5)))
+        };
+        let writer = |port, epoch| report(ServerState::Writer, port, epoch);
+        assert!(supersedes(&[writer(2, 6)]));
+        assert!(!supersedes(&[]));
+        assert!(!supersedes(&[writer(1, 6)]));
+        assert!(!supersedes(&[writer(2, 4)]));
+        assert!(!supersedes(&[writer(2, 6), report(ServerState::Streaming, 1, 6)]));
+    }
+
+    #[test]
+    fn a_woken_writer_outlasts_lookups_that_cannot_know_it() {
+        let now = Instant::now();
+        let mut view = View {
+            woken: Some((Server::new("::1", 1, None), now)),
+            ..View::default()
+        };
+        view.record_lookup(&[], now);
+        assert_eq!(view.writers()[0].address, "[::1]:1");
+        view.record_lookup(&[], now + ANNOUNCEMENT_DELAY);
+        assert_eq!(view.writers(), []);
+    }
+}

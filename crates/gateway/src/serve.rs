@@ -1,0 +1,156 @@
+//! Starts the gateway, and hands each new connection to a thread.
+//!
+//! Each such thread has a runtime of its own, so a message never passes from one thread to another. The main thread accepts
+//! connections, and talks to the supervisor and the nodes.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::runtime::{Builder, Handle};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
+
+use crate::databases::Databases;
+use crate::encryption::Encryption;
+use crate::limits::{Count, HalfOpen, fit_descriptors};
+use crate::metrics::{self, Counters};
+use crate::options::Options;
+use crate::protocol::{Refusal, sqlstate};
+use crate::routes::Routes;
+use crate::session::{self, CancelKeys, Gateway};
+
+const BACKLOG: u32 = 4096;
+/// How long to pause after an error of a listener, such as too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+struct Worker {
+    runtime: Handle,
+    connections: Count,
+}
+
+impl Worker {
+    fn start() -> io::Result<Worker> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let worker = Worker {
+            runtime: runtime.handle().clone(),
+            connections: Count::default(),
+        };
+        std::thread::Builder::new()
+            .name("sessions".into())
+            .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+        Ok(worker)
+    }
+}
+
+/// Serves clients until SIGTERM or SIGINT.
+///
+/// # Errors
+/// An address, the data directory or a certificate cannot be used.
+pub async fn serve(options: Options) -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let supervisor = api::Client::new(
+        &options.supervisor,
+        &options.token_file,
+        options.supervisor_ca.as_deref(),
+    )?;
+    let routes = Arc::new(Routes::open(&options.data_dir, supervisor.clone())?);
+    let gateway = Arc::new(Gateway {
+        limits: fit_descriptors(options.limits),
+        peers: options.peers,
+        encryption: Encryption::new(options.tls_cert.zip(options.tls_key))?,
+        databases: Databases::new(Arc::clone(&routes), supervisor),
+        routes: Arc::clone(&routes),
+        cancel_keys: CancelKeys::default(),
+        half_open: HalfOpen::default(),
+        connections: Count::default(),
+        counters: Counters::default(),
+    });
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let workers = (0..options.threads.unwrap_or(cores.div_ceil(2))).map(|_| Worker::start());
+    let workers: Arc<[Worker]> = workers
+        .collect::<io::Result<_>>()
+        .context("could not start a thread")?;
+
+    let mut tasks = JoinSet::new();
+    tasks.spawn(routes.follow());
+    if let Some(address) = &options.metrics {
+        tasks.spawn(metrics::serve(listen(address).await?, Arc::clone(&gateway)));
+    }
+    for address in &options.listen {
+        let listener = listen(address).await?;
+        tracing::info!("listening on {}", listener.local_addr()?);
+        tasks.spawn(accept(listener, Arc::clone(&gateway), Arc::clone(&workers)));
+    }
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+        ended = tasks.join_next() => bail!("a task has ended: {ended:?}"),
+    }
+    tracing::info!("stopping, which ends {} connections", gateway.connections.get());
+    Ok(())
+}
+
+/// Listens on the first of a host's addresses.
+async fn listen(address: &str) -> Result<TcpListener> {
+    let listening = async {
+        let address = lookup_host(address)
+            .await?
+            .next()
+            .ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let socket = match address {
+            SocketAddr::V4(_) => TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => TcpSocket::new_v6()?,
+        };
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    listening
+        .await
+        .with_context(|| format!("could not listen on {address}"))
+}
+
+async fn accept(listener: TcpListener, gateway: Arc<Gateway>, workers: Arc<[Worker]>) {
+    loop {
+        match listener.accept().await.and_then(|(socket, _)| socket.into_std()) {
+            Ok(socket) => dispatch(socket, Arc::clone(&gateway), &workers),
+            Err(error) => {
+                tracing::warn!("could not accept a connection: {error}");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn dispatch(mut socket: std::net::TcpStream, gateway: Arc<Gateway>, workers: &[Worker]) {
+    let Some(ticket) = gateway
+        .half_open
+        .admit(gateway.limits.max_half_open, Instant::now())
+    else {
+        let refusal = Refusal::new(
+            sqlstate::TOO_MANY_CONNECTIONS,
+            "too many half-open connections to the gateway",
+        )
+        .with_hint("Try again, or raise the gateway's --max-half-open.");
+        gateway.counters.count_refusal(&refusal);
+        // The socket does not block, and its buffer is empty.
+        drop(socket.write_all(&refusal.encode()));
+        return;
+    };
+    let worker = workers
+        .iter()
+        .min_by_key(|worker| worker.connections.get())
+        .expect("there is a thread");
+    let slot = worker.connections.add();
+    worker.runtime.spawn(async move {
+        let served = async { session::run(gateway, TcpStream::from_std(socket)?, ticket).await };
+        if let Err(error) = served.await {
+            tracing::debug!("a connection has ended: {error}");
+        }
+        drop(slot);
+    });
+}

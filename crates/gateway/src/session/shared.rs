@@ -1,0 +1,24 @@
+//! The state that all sessions share.
+
+use std::sync::Arc;
+
+use super::CancelKeys;
+use crate::databases::Databases;
+use crate::encryption::Encryption;
+use crate::limits::{Count, HalfOpen};
+use crate::metrics::Counters;
+use crate::options::Limits;
+use crate::routes::Routes;
+
+pub struct Gateway {
+    pub limits: Limits,
+    /// The addresses of the other gateways.
+    pub peers: Vec<String>,
+    pub encryption: Encryption,
+    pub routes: Arc<Routes>,
+    pub databases: Arc<Databases>,
+    pub cancel_keys: CancelKeys,
+    pub half_open: HalfOpen,
+    pub connections: Count,
+    pub counters: Counters,
+}
