@@ -14,6 +14,7 @@ mod seaweedfs;
 mod single_programs;
 mod stock_output;
 mod unpacked;
+mod web;
 
 use std::sync::Mutex;
 
@@ -30,6 +31,7 @@ pub use release::install_release;
 pub use repository::source_entries;
 pub use seaweedfs::install_seaweedfs;
 pub use single_programs::{install_pgbouncer, install_promtool};
+pub use web::{check_web, install_console_tools};
 
 /// Installs the system packages and a stock server of this version, as far as they are missing.
 ///

@@ -61,6 +61,8 @@ pub enum Suite {
         program: &'static str,
         arguments: &'static [&'static str],
     },
+    /// The console's bundle, and the linters of other languages than Rust.
+    Web,
     /// Tests of the crates, without servers.
     Unit,
     /// The model of the protocol, with its figures. It is also part of `Unit`.
@@ -141,6 +143,7 @@ pub fn all(seeds: Seeds, major: PgMajor) -> Result<Vec<Suite>> {
                 "warnings",
             ],
         },
+        Suite::Web,
         Suite::Unit,
         Suite::Model,
         Suite::ProtocolSimulation(seeds),
@@ -173,6 +176,7 @@ impl Suite {
     pub fn name(&self) -> &str {
         match self {
             Suite::Check { name, .. } | Suite::Optional { name, .. } => name,
+            Suite::Web => "web",
             Suite::Unit => "unit",
             Suite::Model => "model",
             Suite::ProtocolSimulation(_) => "sim_protocol",
@@ -215,7 +219,7 @@ impl Suite {
 
     pub fn stage(&self) -> Stage {
         match self {
-            Suite::Check { .. } | Suite::Optional { .. } => Stage::Checks,
+            Suite::Check { .. } | Suite::Optional { .. } | Suite::Web => Stage::Checks,
             Suite::Unit | Suite::System { seeds: None, .. } => Stage::Lanes,
             Suite::Model
             | Suite::ProtocolSimulation(_)
@@ -242,8 +246,15 @@ impl Suite {
         }
         match name {
             "archive" => setup::install_seaweedfs().map(drop),
+            "console" => setup::install_console_tools(),
             "doctor" => setup::install_promtool(),
-            "drivers" => setup::install_tools(&DRIVER_PACKAGES),
+            "drivers" => {
+                // Debian's npm conflicts with other builds of Node.js.
+                if capture(Command::new("npm").arg("--version")).is_err() {
+                    setup::install_tools(&["npm"])?;
+                }
+                setup::install_tools(&DRIVER_PACKAGES)
+            }
             "extensions" => setup::install_extension_packages(|_| true),
             "packages" => package::prepare_test(),
             "upgrade" => {
@@ -289,6 +300,7 @@ impl Suite {
                 report::detail(&format!("{program} is not installed: skipped"));
                 Ok(Tally::default())
             }
+            Suite::Web => setup::check_web().map(|()| Tally::one("web", true)),
             Suite::Unit => count_tests("unit", &mut unit_tests(), print),
             Suite::Model => count_tests(self.name(), &mut protocol_test("model", length), print),
             Suite::ProtocolSimulation(seeds) => {
