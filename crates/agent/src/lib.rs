@@ -1,3 +1,26 @@
-//! The parent of a supervised PostgreSQL server.
+//! The parent of a supervised PostgreSQL server. It prepares a data directory, starts and stops the server, and reports. It never
+//! forces a takeover, and does not restart a server that has run.
+//!
+//! The agent works in its *home*, a directory that only the compute's account can enter. All paths are relative to it, so the
+//! home's own path needs no quoting and may be too long for a socket.
+//!
+//! * [`messages`], [`protocol`]: the interface to the supervisor
+//! * `serve`: answers its requests
+//! * `lifecycle`: the start, its retries, and the stop
+//! * `directory`: the data directory and its configuration
+//! * `server`: the running server
+//! * [`cache`]: the home of a compute that has ended
+//! * [`log`], [`process`]: the database's log, and processes in `/proc`
 
+pub mod cache;
+mod directory;
+mod lifecycle;
+pub mod log;
 pub mod messages;
+pub mod process;
+pub mod protocol;
+mod serve;
+mod server;
+mod status;
+
+pub use serve::serve;

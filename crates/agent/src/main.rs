@@ -1,1 +1,54 @@
-fn main() {}
+//! `quorum-agent`
+
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use clap::{Parser, ValueEnum};
+use rustix::fs::Mode;
+
+/// Run one PostgreSQL server for quorum-supervisor, which starts this program
+#[derive(Parser)]
+#[command(name = "quorum-agent", version)]
+struct CommandLine {
+    action: Action,
+    /// The compute's directory
+    home: PathBuf,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Action {
+    /// Answer requests on the listening socket that is the standard input
+    Serve,
+    /// End the server of an agent that has died
+    Kill,
+    /// Print as JSON whether the data directory is worth keeping
+    Inspect,
+    /// Delete the data directory and its shared memory
+    Discard,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let CommandLine { action, home } = CommandLine::parse();
+    ensure!(
+        !rustix::process::geteuid().is_root(),
+        "quorum-agent does not run as root"
+    );
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    rustix::thread::set_no_new_privs(true)?;
+    std::env::set_current_dir(&home).with_context(|| format!("cannot enter {}", home.display()))?;
+    match action {
+        Action::Serve => {
+            // Leaves the supervisor's terminal and process group. This fails only in the leader of a group.
+            let _ = rustix::process::setsid();
+            agent::serve(std::io::stdin().as_fd().try_clone_to_owned()?.into()).await
+        }
+        Action::Kill => agent::process::kill_server().await,
+        Action::Inspect => Ok(serde_json::to_writer(
+            std::io::stdout(),
+            &agent::cache::inspect(),
+        )?),
+        Action::Discard => agent::cache::discard(),
+    }
+}

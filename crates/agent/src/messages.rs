@@ -121,3 +121,13 @@ pub struct Report {
     pub pending_restart: Vec<String>,
     pub warnings: Vec<String>,
 }
+
+impl Report {
+    /// Makes this the last report. The counters stay.
+    pub fn end(&mut self, problem: Option<String>) {
+        (self.phase, self.problem, self.pid) = (Phase::Ended, problem, None);
+        (self.connections, self.memory_bytes) = (0, 0);
+        self.awake_reasons.clear();
+        self.pending_restart.clear();
+    }
+}

@@ -1,0 +1,97 @@
+//! Writes the data directory's configuration before a start, so that a kept directory behaves like a new one.
+//!
+//! `postgresql.conf` gets the parameters that follow the policy or the writer. They are marked as the server's own, so they do not
+//! go to the volume. All of the user's parameters are inherited from the volume, also those that `ALTER SYSTEM` has written in this
+//! directory, because only inherited ones fall back after a failed start.
+
+use anyhow::Result;
+use pgdata::configuration::{Configuration, ConfigurationState, HBA, IDENT, Parameters, line};
+use quorum::succession::STANDBY_LIMITS;
+
+use super::access_rules::{DEFAULT_HBA, Login};
+use super::{LOCAL_CONF, control_file, pgdata, sizing, write};
+use crate::messages::{Spec, StartAs};
+use crate::protocol::Placement;
+
+/// The default of `min_wal_size`.
+const MIN_WAL_MB: u32 = 80;
+
+pub fn configure(spec: &Spec, role: StartAs, placement: &Placement) -> Result<Fallback> {
+    let before = ConfigurationState::load(pgdata())?;
+    let (mut state, volume) = (before.clone(), before.proposal());
+    if state.of_volume.as_ref() == Some(&volume) {
+        state.local.overrides.clear();
+        state.local.access.clone_from(&volume.access);
+        state.settle();
+    }
+    let own = own_parameters(spec, role, &volume)?;
+    for configuration in state.settled.iter_mut().chain([&mut state.local]) {
+        configuration.parameters.clone_from(&own);
+    }
+    // A start that was interrupted says nothing about its parameters.
+    state.tried = None;
+    if state != before {
+        state.save(pgdata())?;
+    }
+    let header = "# Written by quorum-agent before each start. Use ALTER SYSTEM or quorumctl database set.";
+    write(
+        pgdata().join("postgresql.conf"),
+        &format!("{header}\ninclude '../{LOCAL_CONF}'\n{}", lines(&own)),
+    )?;
+    write(
+        pgdata().join("postgresql.auto.conf"),
+        &lines(&state.local.overrides),
+    )?;
+    let login = Login {
+        account: &placement.account,
+        superuser: &spec.superuser,
+    };
+    for (file, default) in [(HBA, DEFAULT_HBA), (IDENT, "")] {
+        let text = volume.access.get(file).map_or(default, |access| &access.text);
+        write(pgdata().join(file), &login.add_rules(file, text))?;
+    }
+    pgdata::clear_force(pgdata())?;
+    Ok(Fallback(state.started.unwrap_or_default()))
+}
+
+fn lines(parameters: &Parameters) -> String {
+    parameters.iter().map(|(name, value)| line(name, value)).collect()
+}
+
+fn own_parameters(spec: &Spec, role: StartAs, volume: &Configuration) -> Result<Parameters> {
+    let mut own = sizing::parameters(&spec.policy, volume);
+    if let StartAs::Replica { limits } = role {
+        own.extend(
+            STANDBY_LIMITS
+                .map(str::to_owned)
+                .into_iter()
+                .zip(limits.map(|limit| limit.to_string())),
+        );
+    }
+    // `ReadControlFile` (xlog.c, 15.20) wants space for two WAL segments before any library is loaded.
+    let needed_mb = 2 * (control_file()?.facts().wal_segment_bytes >> 20);
+    if needed_mb > MIN_WAL_MB {
+        for name in ["min_wal_size", "max_wal_size"] {
+            let value = volume.effective().remove(name);
+            own.insert(name.to_owned(), value.unwrap_or_else(|| format!("{needed_mb}MB")));
+        }
+    }
+    Ok(own)
+}
+
+/// The inherited parameters of the last successful start.
+pub struct Fallback(Parameters);
+
+impl Fallback {
+    /// Makes the next start use them and returns true, if other parameters may have caused this failure. The extension notices a
+    /// failure before shared memory exists. A later one counts if its message names a parameter that has changed.
+    pub fn prepare(self, failure: &str) -> Result<bool> {
+        let mut state = ConfigurationState::load(pgdata())?;
+        let tried = state.inherited();
+        let is_blamed = |name: &String| tried.get(name) != self.0.get(name) && failure.contains(name);
+        let is_due = state.tried.is_some() || tried.keys().chain(self.0.keys()).any(is_blamed);
+        (state.started, state.tried) = (Some(self.0), is_due.then_some(tried));
+        state.save(pgdata())?;
+        Ok(is_due)
+    }
+}

@@ -1,0 +1,190 @@
+//! Creates a data directory: for the volume's cluster, or with a new cluster, which the server's first start imports.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use client::{ClientConfig, Timeouts, VolumeValues, locate_volume, observe_volume};
+use pgdata::configuration::{Configuration, ConfigurationState, Parameters};
+use pgdata::{AuthMethod, NewDirectory};
+use quorum::QuorumSet;
+use quorum::succession::STANDBY_LIMITS;
+use quorum::values::{ValueName, ValueVersion};
+use types::VolumeControl;
+
+use super::local_files::client_config;
+use super::{PGDATA, control_file, pgdata};
+use crate::messages::{Spec, StartAs};
+use crate::protocol::Placement;
+
+/// How long to repeat a request to the nodes. The supervisor repeats the whole start.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCALE: &str = "C.UTF-8";
+
+/// The parameters of a new cluster, in place of those that `initdb` derives from the machine.
+const INITIAL_PARAMETERS: [(&str, &str); 10] = [
+    // A sleep waits for an autovacuum that is due.
+    ("autovacuum_naptime", "5s"),
+    ("datestyle", "iso, mdy"),
+    ("default_text_search_config", "pg_catalog.english"),
+    ("lc_messages", LOCALE),
+    ("lc_monetary", LOCALE),
+    ("lc_numeric", LOCALE),
+    ("lc_time", LOCALE),
+    ("log_timezone", "UTC"),
+    ("timezone", "UTC"),
+    ("wal_level", "logical"),
+];
+
+/// The content of a new directory.
+pub struct Source {
+    /// `None` for an empty volume.
+    control: Option<VolumeControl>,
+    configuration: Option<Configuration>,
+}
+
+impl Source {
+    pub async fn find(spec: &Spec) -> Result<Source> {
+        let config = client_config(
+            spec,
+            Timeouts {
+                quorum: QUORUM_TIMEOUT,
+                ..Timeouts::default()
+            },
+        )?;
+        if spec.may_initialize && is_empty(&config).await? {
+            return Ok(Source {
+                control: None,
+                configuration: None,
+            });
+        }
+        let (control, configuration) =
+            tokio::join!(client::control_file(&config), load_configuration(&config));
+        Ok(Source {
+            control: Some(control?),
+            configuration: configuration?,
+        })
+    }
+
+    pub async fn create_directory(self, spec: &Spec, role: StartAs, placement: &Placement) -> Result<()> {
+        match self.control {
+            Some(control) => create_cache(control)?,
+            None => initdb(spec, placement).await?,
+        }
+        if role != StartAs::Writer {
+            pgdata::become_replica(pgdata())?;
+        }
+        let logged = logged_parameters()?;
+        let configuration = self.configuration.unwrap_or_else(|| {
+            let mut first = Configuration::default();
+            first.parameters = match spec.may_initialize {
+                true => INITIAL_PARAMETERS
+                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                    .into(),
+                false => logged.clone(),
+            };
+            first
+        });
+        // This directory has not seen a start, so its fallback is the volume without `ALTER SYSTEM`.
+        let mut fallback = configuration.parameters.clone();
+        fallback.extend(logged);
+        let state = ConfigurationState {
+            of_volume: Some(configuration),
+            started: Some(fallback),
+            ..ConfigurationState::default()
+        };
+        Ok(state.save(pgdata())?)
+    }
+}
+
+/// Whether no import has been completed. If this is wrong, the attach refuses the new cluster.
+async fn is_empty(config: &ClientConfig) -> Result<bool> {
+    let located = locate_volume(config).await?;
+    let lacks_base = |segment| {
+        located
+            .status(segment)
+            .is_some_and(|status| status.base.is_none())
+    };
+    Ok(QuorumSet::of(&located.membership).is_write_quorum(lacks_base))
+}
+
+async fn load_configuration(config: &ClientConfig) -> Result<Option<Configuration>> {
+    let values = VolumeValues::connect(&observe_volume(config).await?, &config.transport)?;
+    let saved = values.load(ValueName::Configuration, ValueVersion::NONE).await?;
+    if saved.version == ValueVersion::NONE {
+        return Ok(None);
+    }
+    serde_json::from_slice(&saved.content).context("cannot read the volume's settings")
+}
+
+/// Its configuration files are replaced before the start.
+fn create_cache(volume: VolumeControl) -> Result<()> {
+    let new = NewDirectory {
+        pgdata: pgdata().to_owned(),
+        nodes: Vec::new(),
+        tls: None,
+        token: None,
+        volume,
+        port: None,
+        auth: AuthMethod::default(),
+        owner: None,
+        force: false,
+        replica: None,
+    };
+    new.create(None)?;
+    Ok(())
+}
+
+async fn initdb(spec: &Spec, placement: &Placement) -> Result<()> {
+    let output = tokio::process::Command::new(placement.bin_directory.join("initdb"))
+        .args([
+            "--no-sync",
+            "--auth=reject",
+            "--encoding=UTF8",
+            "--locale",
+            LOCALE,
+        ])
+        .args(["--username", &spec.superuser, "--pgdata", PGDATA])
+        // Saves the search for the machine's time zone.
+        .env("TZ", "UTC")
+        .stdin(Stdio::null())
+        .output()
+        .await
+        .context("cannot run initdb")?;
+    ensure!(
+        output.status.success(),
+        "initdb has failed: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(std::fs::create_dir(pgdata().join(pgdata::OWN_DIRECTORY))?)
+}
+
+/// Returns the parameters of the last writer that its log has recorded.
+fn logged_parameters() -> Result<Parameters> {
+    let logged = control_file()?.parameters();
+    let limits = [
+        logged.max_connections,
+        logged.max_worker_processes,
+        logged.max_wal_senders,
+        logged.max_prepared_transactions,
+        logged.max_locks_per_transaction,
+    ];
+    let wal_level = if logged.wal_level == 2 {
+        "logical"
+    } else {
+        "replica"
+    };
+    let others = [
+        ("wal_level", wal_level.to_owned()),
+        ("wal_log_hints", logged.wal_log_hints.to_string()),
+        (
+            "track_commit_timestamp",
+            logged.track_commit_timestamp.to_string(),
+        ),
+    ];
+    let all = STANDBY_LIMITS
+        .into_iter()
+        .zip(limits.map(|limit| limit.to_string()))
+        .chain(others);
+    Ok(all.map(|(name, value)| (name.to_owned(), value)).collect())
+}

@@ -1,0 +1,40 @@
+//! The files in a compute's home.
+//!
+//! * `create`: a new data directory
+//! * `local_files`: keys, and the settings that describe this machine
+//! * `configuration`: the files of the data directory that are written before each start
+//! * `sizing`: the parameters that follow the policy
+//! * `access_rules`: the rules that admit agent and replicas
+
+pub mod access_rules;
+mod configuration;
+mod create;
+mod local_files;
+pub mod sizing;
+
+use std::path::Path;
+
+pub use configuration::configure;
+pub use create::Source;
+pub use local_files::{LOCAL_CONF, write_local_files};
+
+pub const PGDATA: &str = "data";
+
+pub fn pgdata() -> &'static Path {
+    Path::new(PGDATA)
+}
+
+pub fn control_file() -> anyhow::Result<wal::ControlFile> {
+    Ok(wal::ControlFile::parse(&std::fs::read(
+        pgdata().join("global/pg_control"),
+    )?)?)
+}
+
+/// Replaces a file of the home, if it differs. It is not synced, because every start writes it.
+pub fn write(path: impl AsRef<Path>, content: &str) -> anyhow::Result<()> {
+    let path = Path::new(".").join(path);
+    if !std::fs::read(&path).is_ok_and(|old| old == content.as_bytes()) {
+        pgdata::write_atomically(&path, content.as_bytes())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,73 @@
+//! The parameters and limits that follow the policy. No I/O.
+
+use api::Policy;
+use pgdata::configuration::{Configuration, Parameters};
+
+const MIN_SHARED_BUFFERS: u64 = 128 << 20;
+const MEMORY_PER_CONNECTION: u64 = 10 << 20;
+/// For 15 replicas, and PostgreSQL's default of ten for other receivers.
+const WAL_SENDERS: u32 = 25;
+/// The most pages that a postmaster copies during a takeover, and the memory that it needs besides.
+const MAX_TAKEOVER_BYTES: u64 = 512 << 20;
+const POSTMASTER_BYTES: u64 = 32 << 20;
+
+/// Returns the policy's values for the parameters that the user has not set. The values that `initdb` has left in an adopted
+/// volume do not count as set.
+pub fn parameters(policy: &Policy, volume: &Configuration) -> Parameters {
+    let memory = policy.memory_bytes;
+    let buffers = format!("{}MB", (memory.min / 4).max(MIN_SHARED_BUFFERS) >> 20);
+    let connections = (memory.max / MEMORY_PER_CONNECTION).clamp(100, 5000);
+    let (chosen, mut sized) = (volume.effective(), Parameters::new());
+    for (name, of_initdb, value) in [
+        ("shared_buffers", "128MB", buffers),
+        ("max_connections", "100", connections.to_string()),
+        ("max_wal_senders", "10", WAL_SENDERS.to_string()),
+    ] {
+        if !volume.overrides.contains_key(name) && chosen.get(name).is_none_or(|chosen| chosen == of_initdb) {
+            sized.insert(name.to_owned(), value);
+        }
+    }
+    sized
+}
+
+/// Returns the private memory that one process may have.
+pub fn process_memory_bytes(policy: &Policy, shared_buffers_bytes: u64) -> u64 {
+    let private = policy.memory_bytes.max.saturating_sub(shared_buffers_bytes);
+    (private / 4 * 3).max(shared_buffers_bytes.min(MAX_TAKEOVER_BYTES) + POSTMASTER_BYTES)
+}
+
+/// Parses a count, or an amount of memory as a count of blocks.
+pub fn parse_count(value: &str) -> Option<u64> {
+    let (number, unit) = value.split_at(value.find(char::is_alphabetic).unwrap_or(value.len()));
+    let number: f64 = number.trim().parse().ok()?;
+    let factor = match ["B", "kB", "MB", "GB", "TB"]
+        .iter()
+        .position(|known| *known == unit.trim())
+    {
+        Some(power) => (1_u64 << (10 * power)) as f64 / types::BLOCK_SIZE as f64,
+        None if unit.is_empty() => 1.0,
+        None => return None,
+    };
+    Some((number * factor).round_ties_even() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_policy_gives_way_to_the_user_but_not_to_initdb() {
+        let mut volume = Configuration::default();
+        volume.parameters.insert("max_connections".into(), "100".into());
+        volume.parameters.insert("max_wal_senders".into(), "3".into());
+        volume.overrides.insert("shared_buffers".into(), "128MB".into());
+        let expected = Parameters::from([("max_connections".into(), "409".into())]);
+        assert_eq!(parameters(&Policy::default(), &volume), expected);
+    }
+
+    #[test]
+    fn memory_is_counted_in_blocks() {
+        assert_eq!(["16384", "128MB", "0.125 GB"].map(parse_count), [Some(16384); 3]);
+        assert_eq!(parse_count("0x10"), None);
+    }
+}

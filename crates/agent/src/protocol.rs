@@ -1,0 +1,64 @@
+//! Requests to an agent. Each connection carries one request and its reply, as JSON.
+
+use std::io;
+use std::path::PathBuf;
+
+use api::Problem;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+use crate::messages::{Alteration, Order, Report, Spec, StartAs};
+
+const MAX_MESSAGE_BYTES: u64 = 8 << 20;
+
+/// The resources of the machine that a compute uses.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Placement {
+    /// The directory with `postgres` and `initdb`.
+    pub bin_directory: PathBuf,
+    pub quorumctl: PathBuf,
+    /// The name of the account that the agent runs as.
+    pub account: String,
+    pub host: String,
+    pub port: u16,
+    /// Shared by the computes of one database.
+    pub log_directory: PathBuf,
+    pub cpu_groups: Option<CpuGroups>,
+}
+
+/// The `cgroup.procs` of two groups, which the agent may write. It starts in the exempt one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CpuGroups {
+    pub limited: PathBuf,
+    pub exempt: PathBuf,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    /// The first request. Without it, the agent exits and has changed nothing.
+    Start(Box<Spec>, StartAs, Placement),
+    Report,
+    Configure(Box<Spec>),
+    Order(Order),
+    Alter(Alteration),
+}
+
+/// The compute's state after the request.
+pub type Reply = Result<Report, Problem>;
+
+/// # Errors
+/// The connection is broken.
+pub async fn send(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {
+    stream.write_all(&serde_json::to_vec(message)?).await?;
+    stream.shutdown().await
+}
+
+/// # Errors
+/// The connection is broken, or the message is invalid. The error does not quote it, because it may have secrets.
+pub async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> io::Result<T> {
+    let mut bytes = Vec::new();
+    stream.take(MAX_MESSAGE_BYTES).read_to_end(&mut bytes).await?;
+    serde_json::from_slice(&bytes).map_err(|_| io::Error::other("incomplete or unknown message"))
+}

@@ -1,0 +1,21 @@
+//! The running server.
+//!
+//! * `postmaster`: its main process
+//! * `session`: the agent's connections
+//! * `monitor`: keeps the report current, and carries out orders
+//! * `awake`: the activities that keep a database awake
+//! * `limits`: the CPU quota and the memory of each process
+//! * `roles`, `settings`: changes on the writer
+//! * `pending`: parameters that await a restart
+
+mod awake;
+pub mod limits;
+mod monitor;
+mod pending;
+mod postmaster;
+mod roles;
+mod session;
+mod settings;
+
+pub use monitor::{Job, Monitor, Task};
+pub use postmaster::{Postmaster, Startup};

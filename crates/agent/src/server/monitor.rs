@@ -1,0 +1,369 @@
+//! Keeps the report current through one lasting session, and carries out the orders that need the server.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Context, Result, ensure};
+use api::{AwakeReason, Problem};
+use pgdata::ComputeIdentity;
+use pgdata::configuration::{ConfigurationState, HBA, IDENT};
+use quorum::succession::STANDBY_LIMITS;
+use rustix::process::Signal;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::sleep;
+use tokio_postgres::error::SqlState;
+
+use super::awake::Activities;
+use super::limits::{self, Limits};
+use super::pending::pending_restart;
+use super::session::{Clients, Session, sql_state};
+use super::{roles, settings};
+use crate::directory::{pgdata, sizing};
+use crate::messages::{Alteration, Phase, Spec, StandbyLimits};
+use crate::process::{self, Process};
+use crate::status::{MAX_SILENCE, Status};
+
+/// How often to count clients and CPU time.
+const TICK: Duration = Duration::from_millis(200);
+/// How often to look for activities, and to measure memory.
+const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check settings and roles that are not known to have changed.
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(10);
+/// How soon to connect again. In between, the pause is a tenth of the time without a session.
+const MIN_RECONNECT_PAUSE: Duration = Duration::from_millis(20);
+const MAX_RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+/// How long an alteration may take before the server counts as silent.
+const ALTER_TIMEOUT: Duration = Duration::from_mins(1);
+
+pub enum Task {
+    StopIfIdle(Duration),
+    Drain,
+    Alter(Alteration),
+}
+
+pub struct Job {
+    pub task: Task,
+    pub done: oneshot::Sender<Result<(), Problem>>,
+}
+
+/// Outlasts the sessions, which end with each change of the server's role.
+pub struct Monitor<'a> {
+    status: &'a Status,
+    changes: watch::Receiver<Spec>,
+    observer: Option<Observer<'a>>,
+}
+
+impl<'a> Monitor<'a> {
+    pub fn new(status: &'a Status) -> Monitor<'a> {
+        Monitor {
+            status,
+            changes: status.spec.subscribe(),
+            observer: None,
+        }
+    }
+
+    pub async fn run(&mut self, postmaster: u32, jobs: &mut mpsc::Receiver<Job>) -> Infallible {
+        let (start_warnings, mut lost_at) = (self.status.report().warnings, Instant::now());
+        loop {
+            let mut outcome = Observer::connect(self.status, postmaster, &start_warnings).await;
+            while let Ok(observer) = outcome {
+                let Err(error) = self.observer.insert(observer).run(jobs, &mut self.changes).await;
+                (self.observer, lost_at) = (None, Instant::now());
+                // A user may have terminated only this session, which does not change the phase.
+                outcome = Observer::connect(self.status, postmaster, &start_warnings).await;
+                if outcome.is_ok() {
+                    self.status.log.note(error.context("connected again"));
+                }
+            }
+            if let Err(error) = outcome {
+                self.report_unreachable(postmaster, &error).await;
+            }
+            while jobs.try_recv().is_ok() {}
+            sleep((lost_at.elapsed() / 10).clamp(MIN_RECONNECT_PAUSE, MAX_RECONNECT_PAUSE)).await;
+        }
+    }
+
+    async fn report_unreachable(&self, postmaster: u32, error: &anyhow::Error) {
+        let state = sql_state(error);
+        if state == Some(&SqlState::TOO_MANY_CONNECTIONS) {
+            self.status.expect_answer_within(MAX_SILENCE);
+            return self.status.update(|report| {
+                (report.phase, report.problem) = (phase_of(pgdata::starts_as_replica(pgdata())), None);
+                let detail = "all connections are in use".to_owned();
+                report.awake_reasons = vec![AwakeReason {
+                    kind: "connection".to_owned(),
+                    detail,
+                }];
+                (report.has_had_login, report.idle_for) = (true, Duration::ZERO);
+            });
+        }
+        let is_restarting = state.is_none_or(|state| *state == SqlState::CANNOT_CONNECT_NOW);
+        let problem = (!is_restarting).then(|| format!("the agent cannot use its server: {error:#}"));
+        self.status
+            .update(|report| (report.phase, report.problem) = (Phase::Starting, problem));
+        if is_restarting {
+            // The next session reports limits that cannot be changed.
+            let _ = limits::lift(postmaster, &self.status.placement).await;
+        }
+    }
+}
+
+fn phase_of(is_replica: bool) -> Phase {
+    if is_replica { Phase::Replica } else { Phase::Writer }
+}
+
+/// One session, during which the server has one role.
+struct Observer<'a> {
+    status: &'a Status,
+    session: Session,
+    postmaster: u32,
+    backend: u32,
+    shared_buffers_bytes: u64,
+    imposed: Option<Limits>,
+    activities: Activities,
+    activities_due: Instant,
+    settings_due: Instant,
+    settings_saved_at: Option<SystemTime>,
+    /// By their subject.
+    warnings: BTreeMap<&'static str, Vec<String>>,
+}
+
+impl<'a> Observer<'a> {
+    /// A waking client waits for this, so it reads hardly any catalog.
+    async fn connect(status: &'a Status, postmaster: u32, start_warnings: &[String]) -> Result<Observer<'a>> {
+        let session = Session::open_main(status).await?;
+        let mut limits = StandbyLimits::default();
+        for (limit, name) in limits.iter_mut().zip(STANDBY_LIMITS) {
+            *limit = session.value(&format!("SHOW {name}")).await?.parse()?;
+        }
+        let buffers = sizing::parse_count(&session.value("SHOW shared_buffers").await?)
+            .context("invalid shared_buffers")?;
+        let compute = ComputeIdentity::load(pgdata())?.map(|identity| identity.compute);
+        status.update(|report| (report.limits, report.compute) = (limits, compute));
+        let mut observer = Observer {
+            status,
+            postmaster,
+            backend: session.value("SELECT pg_backend_pid()").await?.parse()?,
+            session,
+            shared_buffers_bytes: buffers * types::BLOCK_SIZE as u64,
+            imposed: None,
+            activities: Activities::new(),
+            activities_due: Instant::now(),
+            settings_due: Instant::now(),
+            settings_saved_at: None,
+            warnings: BTreeMap::from([("start", start_warnings.to_vec())]),
+        };
+        observer.observe().await?;
+        observer.restore_admission().await?;
+        Ok(observer)
+    }
+
+    async fn run(
+        &mut self,
+        jobs: &mut mpsc::Receiver<Job>,
+        changes: &mut watch::Receiver<Spec>,
+    ) -> Result<Infallible> {
+        loop {
+            tokio::select! {
+                () = self.session.closed() => anyhow::bail!("the session has ended"),
+                () = sleep(TICK) => self.tick().await?,
+                Ok(()) = changes.changed() => {
+                    process::signal(self.postmaster, Signal::HUP);
+                    self.settings_due = Instant::now();
+                    self.tick().await?;
+                }
+                Some(job) = jobs.recv() => {
+                    if !job.done.is_closed() {
+                        let outcome = self.perform(job.task).await;
+                        let _ = job.done.send(outcome.map_err(|error| error.downcast().unwrap_or_else(Problem::unavailable)));
+                    }
+                }
+            }
+        }
+    }
+
+    async fn tick(&mut self) -> Result<()> {
+        let (clients, now) = (self.observe().await?, Instant::now());
+        if now >= self.settings_due || self.settings_saved_at != ConfigurationState::saved_at(pgdata()) {
+            let outcome = self.check_settings(&clients).await;
+            self.warn_of("cannot check settings and roles", outcome);
+        }
+        if now >= self.activities_due {
+            self.activities_due = now + ACTIVITY_INTERVAL;
+            self.status
+                .update(|report| report.memory_bytes = process::memory_bytes(&self.processes()));
+            let policy = self.status.spec().policy;
+            let mut outcome = self.activities.read_shared_state(&self.session, &policy).await;
+            if policy.sleep_after_ms > 0 && self.activities.is_survey_due(&clients) {
+                outcome = outcome.and(self.activities.survey(&self.session, self.status, &clients).await);
+            }
+            self.warn_of("cannot check for activities", outcome);
+        }
+        Ok(())
+    }
+
+    fn processes(&self) -> Vec<u32> {
+        [vec![self.postmaster], process::children(self.postmaster)].concat()
+    }
+
+    async fn observe(&mut self) -> Result<Clients> {
+        let clients = self.session.clients().await?;
+        ensure!(!clients.is_changing_role, "the server is changing its role");
+        // Sessions outlive a frozen postmaster, but no new one begins.
+        if Process::read(self.postmaster).is_some_and(|process| !process.is_frozen) {
+            self.status.expect_answer_within(MAX_SILENCE);
+        }
+        let policy = self.status.spec().policy;
+        let awake = self.activities.assess(&clients, &policy);
+        let cpu_time = process::cpu_time(&self.processes());
+        let reader_cpu_time = match clients.is_replica {
+            true => cpu_time,
+            false => Duration::from_micros(clients.reader_cpu_us) + process::cpu_time(&clients.reader_pids),
+        };
+        self.status.update(|report| {
+            let phase = phase_of(clients.is_replica);
+            if report.phase != phase {
+                report.reader_cpu_time = Duration::ZERO;
+            }
+            (report.phase, report.problem) = (phase, None);
+            (report.awake_reasons, report.idle_for) = awake;
+            report.is_draining &= clients.is_replica;
+            report.connections = clients.connections;
+            report.has_had_login |= clients.logins > 0;
+            // The time of a process that has just ended is missing for a moment.
+            report.cpu_time = report.cpu_time.max(cpu_time);
+            report.reader_cpu_time = report.reader_cpu_time.max(reader_cpu_time);
+            (report.commits, report.commit_wait) =
+                (clients.commits, Duration::from_micros(clients.commit_wait_us));
+        });
+        if let Some(link @ 1..) = clients.link_pid {
+            self.impose(Limits {
+                exempt: vec![link, self.backend],
+                process_memory_bytes: sizing::process_memory_bytes(&policy, self.shared_buffers_bytes),
+            })
+            .await;
+        }
+        Ok(clients)
+    }
+
+    async fn impose(&mut self, limits: Limits) {
+        if self.imposed.as_ref() != Some(&limits) {
+            let outcome = limits::impose(self.postmaster, &self.status.placement, limits.clone()).await;
+            self.imposed = outcome.is_ok().then_some(limits);
+            self.warn_of("limits are not enforced", outcome.map_err(Into::into));
+        }
+    }
+
+    async fn check_settings(&mut self, clients: &Clients) -> Result<()> {
+        self.settings_due = Instant::now() + SETTINGS_INTERVAL;
+        self.settings_saved_at = ConfigurationState::saved_at(pgdata());
+        let (spec, state) = (self.status.spec(), ConfigurationState::load(pgdata())?);
+        let mut warnings = Vec::from_iter(
+            state
+                .unusable
+                .iter()
+                .map(|(name, why)| format!("{name} is not in effect: {why}")),
+        );
+        if self.shared_buffers_bytes > spec.policy.memory_bytes.max / 4 * 3 {
+            warnings.push("shared_buffers takes more than three quarters of the maximum memory".to_owned());
+        }
+        self.set_warnings("settings", warnings);
+        let pending = pending_restart(&self.session, &state, &spec.policy).await?;
+        self.status.update(|report| report.pending_restart = pending);
+        if !clients.is_replica {
+            roles::ensure_replication_role(&self.session, &spec.credentials.replication_password).await?;
+        }
+        Ok(())
+    }
+
+    fn warn_of(&mut self, subject: &'static str, outcome: Result<()>) {
+        self.set_warnings(
+            subject,
+            Vec::from_iter(outcome.err().map(|error| format!("{subject}: {error:#}"))),
+        );
+    }
+
+    fn set_warnings(&mut self, subject: &'static str, warnings: Vec<String>) {
+        self.warnings.insert(subject, warnings);
+        self.status
+            .update(|report| report.warnings = self.warnings.values().flatten().cloned().collect());
+    }
+
+    async fn perform(&mut self, task: Task) -> Result<()> {
+        let clients = self.observe().await?;
+        match task {
+            Task::Drain => {
+                self.status
+                    .update(|report| report.is_draining = clients.is_replica);
+                self.restore_admission().await
+            }
+            Task::StopIfIdle(period) => {
+                let outcome = self.close_if_idle(period, &clients).await;
+                if let Ok(true) = outcome {
+                    self.status.log.note("stopping, because the server is idle");
+                    self.status.order_stop();
+                    return Ok(());
+                }
+                outcome.and(self.restore_admission().await)
+            }
+            Task::Alter(alteration) => {
+                ensure!(!clients.is_replica, "the compute is no longer the writer");
+                self.status.expect_answer_within(ALTER_TIMEOUT);
+                self.alter(alteration).await?;
+                self.check_settings(&clients).await
+            }
+        }
+    }
+
+    async fn alter(&self, alteration: Alteration) -> Result<()> {
+        match alteration {
+            Alteration::Password {
+                role,
+                password,
+                create,
+            } => roles::set_password(&self.session, &role, &password, create).await,
+            Alteration::Settings {
+                parameters,
+                hba,
+                ident,
+            } => {
+                let rules = [(HBA, hba), (IDENT, ident)]
+                    .into_iter()
+                    .filter_map(|(file, text)| Some((file, text?)));
+                settings::change(&self.session, self.status, parameters, rules.collect()).await
+            }
+        }
+    }
+
+    /// The survey runs while admission is open, so that it delays no client. It is still valid if nobody has logged in since.
+    async fn close_if_idle(&mut self, period: Duration, before: &Clients) -> Result<bool> {
+        if !self.is_idle_for(period) {
+            return Ok(false);
+        }
+        self.activities.survey(&self.session, self.status, before).await?;
+        self.session.execute("SET pg_quorum.admission = closed").await?;
+        let admitted = self.session.clients().await?;
+        self.activities
+            .read_shared_state(&self.session, &self.status.spec().policy)
+            .await?;
+        let now = self.observe().await?;
+        Ok(admitted.pending_logins == 0 && now.logins == before.logins && self.is_idle_for(period))
+    }
+
+    fn is_idle_for(&self, period: Duration) -> bool {
+        let report = self.status.report();
+        report.awake_reasons.is_empty() && report.idle_for >= period
+    }
+
+    async fn restore_admission(&self) -> Result<()> {
+        let admission = if self.status.report().is_draining {
+            "draining"
+        } else {
+            "open"
+        };
+        self.session
+            .execute(&format!("SET pg_quorum.admission = {admission}"))
+            .await
+    }
+}

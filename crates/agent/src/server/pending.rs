@@ -1,0 +1,40 @@
+//! Finds the parameters with which the next start would differ from this one.
+
+use anyhow::Result;
+use api::Policy;
+use pgdata::configuration::{ConfigurationState, is_local_parameter};
+use quorum::succession::STANDBY_LIMITS;
+
+use super::session::Session;
+use crate::directory::sizing::{self, parse_count};
+
+/// Reading `pg_file_settings` updates this session's `pending_restart`, even before a reload has arrived. The flag stays set for a
+/// value that was added and removed again (`ProcessConfigFileInternal`, guc-file.l 15.20).
+const QUERY: &str = "
+    SELECT '' FROM pg_file_settings WHERE seqno < 0;
+    SELECT name, setting, boot_val,
+           pending_restart AND (source = 'configuration file' OR name IN (SELECT lower(name) FROM pg_file_settings))
+    FROM pg_settings WHERE context = 'postmaster'";
+
+pub async fn pending_restart(
+    session: &Session,
+    state: &ConfigurationState,
+    policy: &Policy,
+) -> Result<Vec<String>> {
+    let volume = state.proposal();
+    let mut next = volume.effective();
+    next.extend(sizing::parameters(policy, &volume));
+    let mut pending = Vec::new();
+    for [name, running, default, is_flagged] in session.rows(QUERY).await? {
+        // The agent's own lines in `postgresql.conf` hide changes of these from PostgreSQL.
+        let is_sized = name == "shared_buffers" || STANDBY_LIMITS.contains(&name.as_str());
+        let differs = match parse_count(next.get(&name).unwrap_or(&default)) {
+            Some(count) if is_sized => parse_count(&running) != Some(count),
+            _ => is_flagged == "t",
+        };
+        if differs && !is_local_parameter(&name) {
+            pending.push(name);
+        }
+    }
+    Ok(pending)
+}

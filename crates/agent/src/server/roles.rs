@@ -1,0 +1,75 @@
+//! The roles that the supervisor manages. The server gets SCRAM verifiers, never passwords.
+
+use anyhow::{Result, ensure};
+use api::Problem;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use postgres_protocol::password::{md5, scram_sha_256};
+
+use super::session::Session;
+use crate::directory::access_rules::REPLICATION_ROLE;
+
+pub async fn set_password(session: &Session, role: &str, password: &str, create: bool) -> Result<()> {
+    let (identifier, literal) = (escape_identifier(role), escape_literal(role));
+    let verifier = escape_literal(&scram_sha_256(password.as_bytes()));
+    if session
+        .first(&format!("SELECT 1 FROM pg_authid WHERE rolname = {literal}"))
+        .await?
+        .is_some()
+    {
+        session
+            .execute(&format!(
+                "ALTER ROLE {identifier} LOGIN PASSWORD {verifier} VALID UNTIL 'infinity'"
+            ))
+            .await?;
+    } else {
+        ensure!(
+            create,
+            Problem::conflict(format!("role {identifier} does not exist"))
+        );
+        let rights = "LOGIN SUPERUSER CREATEDB CREATEROLE REPLICATION BYPASSRLS";
+        session
+            .execute(&format!("CREATE ROLE {identifier} {rights} PASSWORD {verifier}"))
+            .await?;
+    }
+    if create
+        && session
+            .first(&format!("SELECT 1 FROM pg_database WHERE datname = {literal}"))
+            .await?
+            .is_none()
+    {
+        session
+            .execute(&format!(
+                "CREATE DATABASE {identifier} OWNER {identifier} TEMPLATE template0"
+            ))
+            .await?;
+    }
+    Ok(())
+}
+
+/// Creates or repairs the replicas' role. A branch has it with the password of its original.
+///
+/// A verifier has a random salt, so the role's comment records which password it is for. The password is too long to be guessed.
+pub async fn ensure_replication_role(session: &Session, password: &str) -> Result<()> {
+    let comment =
+        |verifier: &str| format!("Managed by quorum-agent ({})", md5(password.as_bytes(), verifier));
+    let query = format!(
+        "SELECT rolpassword, description, rolcanlogin AND rolreplication AND coalesce(rolvaliduntil > now(), true)
+         FROM pg_authid a LEFT JOIN pg_shdescription ON objoid = a.oid AND classoid = a.tableoid
+         WHERE rolname = '{REPLICATION_ROLE}'"
+    );
+    let verb = match session.rows(&query).await?.pop() {
+        Some([verifier, found, is_usable]) if found == comment(&verifier) && is_usable == "t" => {
+            return Ok(());
+        }
+        Some(_) => "ALTER",
+        None => "CREATE",
+    };
+    let verifier = scram_sha_256(password.as_bytes());
+    let command = format!(
+        "{verb} ROLE {REPLICATION_ROLE} LOGIN REPLICATION PASSWORD {} VALID UNTIL 'infinity';
+         COMMENT ON ROLE {REPLICATION_ROLE} IS {}",
+        escape_literal(&verifier),
+        escape_literal(&comment(&verifier)),
+    );
+    session.execute(&command).await
+}

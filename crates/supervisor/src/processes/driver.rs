@@ -1,0 +1,450 @@
+//! The operations on the computes of this machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpListener;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent::messages::{Alteration, Order, Report, Spec, StartAs};
+use agent::protocol::{Placement, Request};
+use anyhow::{Context, ensure};
+use api::Problem;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use types::{PgMajor, VolumeId};
+use uuid::Uuid;
+
+use super::account::{Account, Launcher};
+use super::caches::{Caches, Kept};
+use super::cgroups::Groups;
+use super::compute::{Compute, ORDER_TIMEOUT};
+use super::files::{Files, Home, HomeState, create_passage};
+use super::installations::{self, Installation};
+
+const ALTER_TIMEOUT: Duration = Duration::from_secs(90);
+
+pub struct Options {
+    pub data_dir: PathBuf,
+    pub agent: PathBuf,
+    pub quorumctl: PathBuf,
+    /// The computes' account, if the supervisor is root.
+    pub user: String,
+    pub host: String,
+    pub ports: RangeInclusive<u16>,
+    /// Directories with `postgres`. Without any, those of the distribution that have the extension.
+    pub installations: Vec<PathBuf>,
+    /// The parent of the computes' groups. The default is the supervisor's own group.
+    pub cgroup: Option<PathBuf>,
+    /// In bytes.
+    pub cache_budget: u64,
+    pub max_computes: usize,
+    /// Files that computes must not be able to read.
+    pub secrets: Vec<PathBuf>,
+}
+
+/// The computes of this machine. An operation that changes their set is completed even if its caller is cancelled.
+#[derive(Clone)]
+pub struct Processes(Arc<Machine>);
+
+struct Machine {
+    options: Options,
+    files: Files,
+    launcher: Launcher,
+    installations: Vec<Installation>,
+    parents: Groups,
+    warnings: Vec<String>,
+    state: Mutex<State>,
+}
+
+struct State {
+    computes: BTreeMap<(VolumeId, u32), Arc<Compute>>,
+    /// Includes the ports of computes that are being started.
+    ports: BTreeSet<u16>,
+    /// Ports are used in turn, so that an outdated address rarely leads to another database.
+    last_port: u16,
+    caches: Caches,
+    volumes: BTreeMap<VolumeId, Arc<VolumeWork>>,
+}
+
+/// The running changes of one volume's homes.
+#[derive(Default)]
+struct VolumeWork {
+    /// Held while a compute is added or removed.
+    slots: tokio::sync::Mutex<()>,
+    deletions: Mutex<JoinSet<()>>,
+}
+
+impl Processes {
+    /// Adopts the computes that run. Must be called within a runtime.
+    ///
+    /// # Errors
+    /// The account, a program, the address or the directory cannot be used, or the account can read a secret.
+    pub fn new(mut options: Options) -> anyhow::Result<Processes> {
+        let (files, account) = (Files::new(&options.data_dir)?, Account::find(&options.user)?);
+        create_passage(&options.data_dir)?;
+        create_passage(files.root())?;
+        check(&options, &account)?;
+        let bin = files.root().join("bin");
+        options.quorumctl = account.provide(&options.quorumctl, &bin)?;
+        let launcher = Launcher {
+            agent: account.provide(&options.agent, &bin)?,
+            account,
+        };
+        pgdata::write_durably(&files.launcher(), &serde_json::to_vec(&launcher)?)?;
+        let mut warnings = Vec::new();
+        if launcher.account.is_shared() {
+            warnings.push(
+                "computes run under the supervisor's account and can read its keys, because it is not root"
+                    .to_owned(),
+            );
+        }
+        // Supervisors that share a machine begin at different ports.
+        let offset = Uuid::new_v4().as_fields().0 as usize % options.ports.len();
+        let state = State {
+            computes: BTreeMap::new(),
+            ports: BTreeSet::new(),
+            last_port: options.ports.start() + u16::try_from(offset)?,
+            caches: Caches::new(options.cache_budget),
+            volumes: BTreeMap::new(),
+        };
+        let machine = Machine {
+            installations: installations::find(&options.installations)?,
+            parents: Groups::parents(options.cgroup.as_deref(), &mut warnings),
+            options,
+            files,
+            launcher,
+            warnings,
+            state: Mutex::new(state),
+        };
+        machine.adopt()?;
+        Ok(Processes(Arc::new(machine)))
+    }
+
+    /// Returns the installed versions, the default first.
+    pub fn majors(&self) -> Vec<PgMajor> {
+        self.0.installations.iter().map(|found| found.major).collect()
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        self.0.warnings.clone()
+    }
+
+    /// Returns the reports by slot. A compute whose agent has died is ended first.
+    pub async fn reports(&self, volume: VolumeId) -> BTreeMap<u32, Report> {
+        let report = |compute: Arc<Compute>| async move { (compute.running.slot, compute.report().await) };
+        join_all(self.0.computes_of(volume).into_iter().map(report))
+            .await
+            .into_iter()
+            .collect()
+    }
+
+    /// Returns once the agent runs.
+    ///
+    /// # Errors
+    /// The slot is in use, the version is not installed, or the machine is full.
+    pub async fn start(&self, slot: u32, spec: &Spec, role: StartAs) -> Result<(), Problem> {
+        let (machine, spec) = (Arc::clone(&self.0), spec.clone());
+        self.exclusively(spec.volume, async move { machine.start(slot, spec, role).await })
+            .await
+    }
+
+    /// Applies a new policy or new credentials, without a restart.
+    ///
+    /// # Errors
+    /// The agent does not answer, or cannot write its files.
+    pub async fn configure(&self, slot: u32, spec: &Spec) -> Result<(), Problem> {
+        let compute = self.0.compute(spec.volume, slot)?;
+        if !compute.has_ended() {
+            compute.limit(spec.policy.clone()).await;
+            compute
+                .call(&Request::Configure(Box::new(spec.clone())), ORDER_TIMEOUT)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns once the agent has decided. The next report shows the decision.
+    ///
+    /// # Errors
+    /// The agent or its server does not answer.
+    pub async fn order(&self, volume: VolumeId, slot: u32, order: Order) -> Result<(), Problem> {
+        let compute = self.0.compute(volume, slot)?;
+        if !compute.has_ended() {
+            compute.call(&Request::Order(order), ORDER_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends a compute without a checkpoint.
+    ///
+    /// # Errors
+    /// There is no such compute.
+    pub async fn kill(&self, volume: VolumeId, slot: u32) -> Result<(), Problem> {
+        self.0
+            .compute(volume, slot)?
+            .kill("the supervisor has killed the server")
+            .await;
+        Ok(())
+    }
+
+    /// Frees the slot of a compute that has ended. The last writer's home is kept for the next writer.
+    ///
+    /// # Errors
+    /// The compute has not ended.
+    pub async fn remove(&self, volume: VolumeId, slot: u32) -> Result<(), Problem> {
+        let machine = Arc::clone(&self.0);
+        self.exclusively(volume, async move {
+            if let Ok(compute) = machine.compute(volume, slot) {
+                if !compute.has_ended() {
+                    return Err(Problem::conflict("the compute has not ended"));
+                }
+                let kept = machine.retire(&compute).await;
+                machine.keep_or_discard(compute.home.clone(), kept);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns those of the given parameters that need a restart, when the volume has the change.
+    ///
+    /// # Errors
+    /// A part of the change is invalid, or the compute is not a running writer.
+    pub async fn alter(
+        &self,
+        volume: VolumeId,
+        slot: u32,
+        alteration: Alteration,
+    ) -> Result<Vec<String>, Problem> {
+        let given = match &alteration {
+            Alteration::Settings { parameters, .. } => Vec::from_iter(parameters.keys().cloned()),
+            Alteration::Password { .. } => Vec::new(),
+        };
+        let compute = self.0.compute(volume, slot)?;
+        let mut pending = compute
+            .call(&Request::Alter(alteration), ALTER_TIMEOUT)
+            .await?
+            .pending_restart;
+        pending.retain(|name| given.iter().any(|given| given.eq_ignore_ascii_case(name)));
+        Ok(pending)
+    }
+
+    /// Returns the last lines of the log of all computes, also of those that have ended.
+    ///
+    /// # Errors
+    /// The supervisor is stopping.
+    pub async fn logs(&self, volume: VolumeId, lines: usize) -> Result<Vec<String>, Problem> {
+        let files = self.0.files.clone();
+        tokio::task::spawn_blocking(move || files.read_log(volume, lines))
+            .await
+            .map_err(Problem::unavailable)
+    }
+
+    /// Ends a volume's computes, and deletes its cache and its log.
+    ///
+    /// # Errors
+    /// A file cannot be removed.
+    pub async fn forget(&self, volume: VolumeId) -> Result<(), Problem> {
+        let machine = Arc::clone(&self.0);
+        self.exclusively(volume, async move {
+            machine.forget(volume).await.map_err(Problem::unavailable)
+        })
+        .await
+    }
+
+    async fn exclusively(
+        &self,
+        volume: VolumeId,
+        change: impl Future<Output = Result<(), Problem>> + Send + 'static,
+    ) -> Result<(), Problem> {
+        let work = self.0.work_of(volume);
+        let task = tokio::spawn(async move {
+            let _slots = work.slots.lock().await;
+            change.await
+        });
+        task.await.map_err(Problem::unavailable)?
+    }
+}
+
+fn check(options: &Options, account: &Account) -> anyhow::Result<()> {
+    let (name, directory) = (&account.name, options.data_dir.display());
+    ensure!(
+        !options.ports.is_empty() && !options.ports.contains(&0),
+        "invalid ports for computes: expected 0 < first <= last"
+    );
+    TcpListener::bind((options.host.as_str(), 0))
+        .with_context(|| format!("computes cannot listen on {}", options.host))?;
+    ensure!(
+        account.passes("-x", &options.data_dir)?,
+        "the computes' account {name} cannot reach {directory}: choose a data directory whose parents it may enter"
+    );
+    ensure!(
+        account.is_shared()
+            || !options
+                .data_dir
+                .canonicalize()?
+                .ancestors()
+                .any(|path| account.owns(path)),
+        "the computes' account {name} owns {directory} or one of its parents, and could replace the supervisor's files"
+    );
+    account.check_cannot_read(&options.secrets)
+}
+
+impl Machine {
+    fn adopt(&self) -> anyhow::Result<()> {
+        for home in self.files.homes()? {
+            match home.load()? {
+                Some(HomeState::Running(running)) => {
+                    let compute = Compute::adopt(&self.launcher, home, running);
+                    let key = (compute.home.volume, compute.running.slot);
+                    let mut state = self.state.lock();
+                    // After a crash or a full disk, a compute that has ended may still name its slot.
+                    if compute.is_agent_alive() || !state.computes.contains_key(&key) {
+                        state.ports.insert(compute.running.port);
+                        state.computes.insert(key, Arc::new(compute));
+                    }
+                }
+                Some(HomeState::Kept(kept)) => self.keep_or_discard(home, Some(kept)),
+                None => self.keep_or_discard(home, None),
+            }
+        }
+        Ok(())
+    }
+
+    fn work_of(&self, volume: VolumeId) -> Arc<VolumeWork> {
+        Arc::clone(self.state.lock().volumes.entry(volume).or_default())
+    }
+
+    fn compute(&self, volume: VolumeId, slot: u32) -> Result<Arc<Compute>, Problem> {
+        let found = self.state.lock().computes.get(&(volume, slot)).cloned();
+        found.ok_or_else(|| Problem::unavailable("the compute has ended"))
+    }
+
+    fn computes_of(&self, volume: VolumeId) -> Vec<Arc<Compute>> {
+        let state = self.state.lock();
+        state
+            .computes
+            .range((volume, 0)..=(volume, u32::MAX))
+            .map(|(_, compute)| Arc::clone(compute))
+            .collect()
+    }
+
+    async fn start(&self, slot: u32, spec: Spec, role: StartAs) -> Result<(), Problem> {
+        let volume = spec.volume;
+        if self.compute(volume, slot).is_ok() {
+            return Err(Problem::conflict(format!("compute {} exists", spec.name)));
+        }
+        let placement = self.place(&spec).map_err(Problem::unavailable)?;
+        let cache = if role == StartAs::Writer {
+            self.state.lock().caches.take(volume)
+        } else {
+            None
+        };
+        let (home, kept) = cache.unzip();
+        let home = home.unwrap_or_else(|| self.files.home(volume, Uuid::new_v4()));
+        match Compute::spawn(&self.launcher, &home, slot, placement.port, &self.parents) {
+            Ok(compute) => {
+                compute.start(spec, role, placement).await;
+                self.state
+                    .lock()
+                    .computes
+                    .insert((volume, slot), Arc::new(compute));
+                Ok(())
+            }
+            Err(error) => {
+                self.state.lock().ports.remove(&placement.port);
+                self.keep_or_discard(home, kept);
+                Err(Problem::unavailable(error))
+            }
+        }
+    }
+
+    fn place(&self, spec: &Spec) -> anyhow::Result<Placement> {
+        let installation = self
+            .installations
+            .iter()
+            .find(|found| found.major == spec.postgres);
+        let installation =
+            installation.with_context(|| format!("PostgreSQL {} is not installed", spec.postgres))?;
+        let log_directory = self.files.log_directory(spec.volume);
+        create_passage(&self.files.volume(spec.volume))?;
+        self.launcher.account.create_directory(&log_directory)?;
+        Ok(Placement {
+            bin_directory: installation.bin_directory.clone(),
+            quorumctl: self.options.quorumctl.clone(),
+            account: self.launcher.account.name.clone(),
+            host: self.options.host.clone(),
+            port: self.reserve_port()?,
+            log_directory,
+            cpu_groups: None,
+        })
+    }
+
+    fn reserve_port(&self) -> anyhow::Result<u16> {
+        let (
+            Options {
+                host,
+                ports,
+                max_computes,
+                ..
+            },
+            mut state,
+        ) = (&self.options, self.state.lock());
+        ensure!(
+            state.ports.len() < *max_computes,
+            "the machine already runs {max_computes} computes (--max-computes)"
+        );
+        let mut in_turn = (state.last_port..=*ports.end())
+            .skip(1)
+            .chain(*ports.start()..=state.last_port);
+        let port = in_turn
+            .find(|port| !state.ports.contains(port) && TcpListener::bind((host.as_str(), *port)).is_ok());
+        let port = port.context("all ports for computes are in use (--compute-ports)")?;
+        state.last_port = port;
+        state.ports.insert(port);
+        Ok(port)
+    }
+
+    async fn retire(&self, compute: &Compute) -> Option<Kept> {
+        let kept = compute.retire().await;
+        let mut state = self.state.lock();
+        state
+            .computes
+            .remove(&(compute.home.volume, compute.running.slot));
+        state.ports.remove(&compute.running.port);
+        kept
+    }
+
+    /// Deletes in the background, so that no wake waits for it.
+    fn keep_or_discard(&self, home: Home, kept: Option<Kept>) {
+        let unwanted = match kept {
+            Some(kept) => self.state.lock().caches.add(home, kept),
+            None => vec![home],
+        };
+        for home in unwanted {
+            let work = self.work_of(home.volume);
+            let mut deletions = work.deletions.lock();
+            while deletions.try_join_next().is_some() {}
+            deletions.spawn(self.launcher.clone().discard(home));
+        }
+    }
+
+    async fn forget(&self, volume: VolumeId) -> anyhow::Result<()> {
+        for compute in self.computes_of(volume) {
+            compute.kill("the database was deleted").await;
+            self.retire(&compute).await;
+            self.keep_or_discard(compute.home.clone(), None);
+        }
+        let cache = self.state.lock().caches.take(volume);
+        if let Some((home, _)) = cache {
+            self.keep_or_discard(home, None);
+        }
+        let deletions = std::mem::take(&mut *self.work_of(volume).deletions.lock());
+        deletions.join_all().await;
+        self.state.lock().volumes.remove(&volume);
+        Ok(pgdata::remove_tree(&self.files.volume(volume))?)
+    }
+}
