@@ -267,7 +267,7 @@ fn define_for_serverless() {
         c"Makes a writer's clean stop write out the local page cache and compress its table.",
         c"The stop then waits for the disk instead of the next start, and the stopped server takes little memory in /dev/shm.",
         &HIBERNATE_CACHE,
-        GucContext::Sighup,
+        GucContext::Postmaster,
         GucFlags::default(),
     );
 }

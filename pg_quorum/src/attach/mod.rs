@@ -48,7 +48,6 @@ use types::VolumeId;
 
 use crate::local::presence_file;
 use crate::os::child::ChildEnd;
-use crate::pg::process::exit;
 use crate::pg::process::fork::{pause, run_in_child};
 use crate::pg::process::listeners::SuspendedListeners;
 use crate::pg::storage::left_buffers;
@@ -149,7 +148,7 @@ pub fn attach(occasion: Occasion) {
         report_failure(failure, PgLogLevel::FATAL);
     }
     left_buffers::before_next_restart(replica_pages::save);
-    exit::after_shutdown(clean_stop::finish);
+    clean_stop::prepare();
 }
 
 fn attach_in_any_role(occasion: Occasion) -> Result<()> {

@@ -26,6 +26,7 @@
 //! A cluster that has just been imported is good, too: it was stopped cleanly, and the volume was made from its files.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::sync::Mutex;
 
 use pgdata::{Built, Failure, FileSystems, Layout, Result, UnloggedFiles};
@@ -163,15 +164,15 @@ pub fn forget_whole() {
 /// none of them can be trusted. `state` is that of the local `pg_control`. Unless it is a clean stop, the write-out is only
 /// marked as due.
 pub fn whole_since(layout: &Layout, state: ClusterState, reporter: &Reporter) -> Option<u64> {
-    check_files(layout, state, &|text| reporter.log(text))
+    check_files(layout, state, None, &|text| reporter.log(text))
 }
 
-/// Checks the files of a clean stop as the next attach would, which then need not wait for the disk.
+/// Checks the files of a clean stop as the next attach would, which then need not wait for the disk. `pgdata` is synced, too.
 ///
 /// # Errors
 /// As for [`renew_note`].
-pub fn write_out_at_stop(layout: &Layout, log: &dyn Fn(&str)) -> std::io::Result<()> {
-    match check_files(layout, ClusterState::ShutDown, log).and_then(|_| read_note()) {
+pub fn write_out_at_stop(layout: &Layout, pgdata: Option<File>, log: &dyn Fn(&str)) -> std::io::Result<()> {
+    match check_files(layout, ClusterState::ShutDown, pgdata, log).and_then(|_| read_note()) {
         Some(note) => Note {
             is_written_out: true,
             ..note
@@ -181,7 +182,12 @@ pub fn write_out_at_stop(layout: &Layout, log: &dyn Fn(&str)) -> std::io::Result
     }
 }
 
-fn check_files(layout: &Layout, state: ClusterState, log: &dyn Fn(&str)) -> Option<u64> {
+fn check_files(
+    layout: &Layout,
+    state: ClusterState,
+    pgdata: Option<File>,
+    log: &dyn Fn(&str),
+) -> Option<u64> {
     let table = presence_file::table();
     let note = read_note().filter(|_| table.is_usable() && kernel::reports_lost_writes())?;
     let epoch = note.epoch?;
@@ -190,7 +196,9 @@ fn check_files(layout: &Layout, state: ClusterState, log: &dyn Fn(&str)) -> Opti
     let outcome = FileSystems::of(layout).and_then(|now| {
         let stayed = now.are_those_of(&note.file_systems);
         if stayed && !has_crashed && !note.is_written_out {
-            let result = write_out::run(&now.open(layout)?, || void_logged_pages(layout, log))?;
+            let mut directories = now.open(layout)?;
+            directories.extend(pgdata);
+            let result = write_out::run(&directories, || void_logged_pages(layout, log))?;
             if let WriteOut::Failed { errno } = result {
                 lost_with = errno;
             }

@@ -1,38 +1,49 @@
-//! Compresses the tail of a file in place. The presence table of a stopped server is mostly zeros, and its file is in memory.
+//! Replaces the tail of a file with a compressed copy of some of its parts. The presence table of a stopped server is mostly
+//! unused, and its file is in memory.
 //!
 //! ```text
-//! unchanged head | MAGIC | the tail's length (4 bytes, little-endian) | the tail as an LZ4 block
+//! file:    unchanged head | MAGIC | the content's length (4 bytes) | the content as an LZ4 block
+//! content: for each part, its offset (4 bytes) | its length (4 bytes) | its bytes
 //! ```
 //!
-//! A process that is killed in either direction leaves a file that is neither packed nor of its full length.
+//! Numbers are little-endian. A process that is killed in either direction leaves a file that is neither packed nor of its full length.
 
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
+use bytes::{Buf, BufMut};
+
 /// An unpacked tail must not begin with this, which is not valid UTF-8.
 const MAGIC: &[u8; 8] = b"\xffpacked1";
-/// A longer tail stays as it is, because it is copied in memory. This is the table of 120 GB of pages.
-const MAX_TAIL_BYTES: usize = 64 << 20;
+/// A file with a part that ends later stays as it is, because parts are copied in memory. This is the table of 120 GB of pages.
+const MAX_END: usize = 64 << 20;
 
-/// Compresses `tail`, and removes the bytes after it.
+/// Packs the file from `tail_at` on. Bytes outside `parts` are given up.
 ///
 /// # Errors
 /// There is not enough memory.
-pub fn pack(file: &File, tail: Range<usize>) -> io::Result<()> {
-    if tail.len() > MAX_TAIL_BYTES {
+pub fn pack(file: &File, tail_at: usize, parts: &[Range<usize>]) -> io::Result<()> {
+    if parts.iter().any(|part| part.end > MAX_END) {
         return Ok(());
     }
-    let (mut bytes, at) = (vec![0; tail.len()], tail.start as u64);
-    file.read_exact_at(&mut bytes, at)?;
-    let block = lz4_flex::compress_prepend_size(&bytes);
-    file.set_len(at)?;
-    file.write_all_at(&block, at + MAGIC.len() as u64)?;
-    file.write_all_at(MAGIC, at)
+    let mut content = Vec::new();
+    for part in parts {
+        content.put_u32_le(part.start as u32);
+        content.put_u32_le(part.len() as u32);
+        let at = content.len();
+        content.resize(at + part.len(), 0);
+        file.read_exact_at(&mut content[at..], part.start as u64)?;
+    }
+    let block = lz4_flex::compress_prepend_size(&content);
+    file.set_len(tail_at as u64)?;
+    file.write_all_at(&block, (tail_at + MAGIC.len()) as u64)?;
+    file.write_all_at(MAGIC, tail_at as u64)
 }
 
-/// If the file is packed from `tail.start` on, restores the tail and continues it with a hole up to `tail.end`.
+/// If the file is packed from `tail.start` on, restores its parts. The rest of `tail` becomes holes. A tail that cannot be
+/// decompressed is removed.
 ///
 /// # Errors
 /// There is not enough memory.
@@ -45,13 +56,19 @@ pub fn unpack(file: &File, tail: Range<usize>) -> io::Result<()> {
     let mut block = vec![0; (file.metadata()?.len() - block_at) as usize];
     file.read_exact_at(&mut block, block_at)?;
     file.set_len(at)?;
-    match lz4_flex::decompress_size_prepended(&block) {
-        Ok(bytes) if block.starts_with(&(bytes.len() as u32).to_le_bytes()) => {
-            file.write_all_at(&bytes, at)?;
-            file.set_len(tail.end as u64)
-        }
-        _ => Ok(()),
+    let content = match lz4_flex::decompress_size_prepended(&block) {
+        Ok(content) if block.starts_with(&(content.len() as u32).to_le_bytes()) => content,
+        _ => return Ok(()),
+    };
+    let mut rest = &content[..];
+    while !rest.is_empty() {
+        let (offset, length) = (rest.try_get_u32_le()?, rest.try_get_u32_le()?);
+        let part = rest
+            .split_off(..length as usize)
+            .ok_or(io::ErrorKind::InvalidData)?;
+        file.write_all_at(part, offset.into())?;
     }
+    file.set_len(tail.end as u64)
 }
 
 #[cfg(test)]
@@ -59,12 +76,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_complete_packed_file_gets_its_length_and_content_back() {
-        let mut content: Vec<u8> = (0..3000).map(|at| (at / 300) as u8).collect();
-        content.resize(4000, 0);
+    fn only_a_complete_packed_file_gets_its_length_and_parts_back() {
+        let mut content: Vec<u8> = (300..4300).map(|at| (at / 300) as u8).collect();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, &content).unwrap();
-        pack(file.as_file(), 10..3000).unwrap();
+        pack(file.as_file(), 10, &[10..1000, 2000..3000]).unwrap();
         let packed = std::fs::read(&file).unwrap();
         assert!(packed.len() < 300);
         let unpacked = |bytes: &[u8]| {
@@ -72,8 +88,10 @@ mod tests {
             unpack(file.as_file(), 10..4000).unwrap();
             std::fs::read(&file).unwrap()
         };
-        assert_eq!(unpacked(&packed), content);
         assert_eq!(unpacked(&content), content);
+        content[1000..2000].fill(0);
+        content[3000..].fill(0);
+        assert_eq!(unpacked(&packed), content);
         for length in 0..packed.len() {
             assert!(unpacked(&packed[..length]).len() <= length);
         }

@@ -95,7 +95,9 @@ pub fn open(pgdata: &Path) -> io::Result<Lifetime> {
         empty(&file)?;
     }
     let table = map(&file)?;
-    if !(is_left && table.is_usable()) {
+    if is_left && table.is_usable() {
+        allocate(&file, 0, entry_at(table.backed_entries()))?; // an unpacked table has holes
+    } else {
         empty(&file)?;
         table.begin();
     }
@@ -111,8 +113,14 @@ pub fn open(pgdata: &Path) -> io::Result<Lifetime> {
 /// There is not enough memory.
 pub fn pack() -> io::Result<()> {
     let Mapped { file, table } = MAPPED.get().expect("the presence table is mapped");
-    let end = ENTRIES_AT + table.backed_entries() * size_of::<ChunkEntry>();
-    while_locked(|| packed_file::pack(file, NOTE_AT..end))?
+    let used = table.used() as usize;
+    // Every attach rebuilds the buckets.
+    let parts = [
+        NOTE_AT..BUCKETS_AT,
+        OCCUPIED_AT..OCCUPIED_AT + used.div_ceil(64) * size_of::<AtomicU64>(),
+        ENTRIES_AT..entry_at(used),
+    ];
+    while_locked(|| packed_file::pack(file, NOTE_AT, &parts))?
 }
 
 /// Makes every block absent and removes the note. Call this only while no other process uses the table, apart from a write-out
@@ -302,9 +310,12 @@ fn empty(file: &File) -> io::Result<()> {
 
 fn back(entries: std::ops::Range<usize>) -> bool {
     let Some(mapped) = MAPPED.get() else { return false };
-    let at = |entry: usize| ENTRIES_AT + entry * size_of::<ChunkEntry>();
-    let bytes = at(entries.end) - at(entries.start);
-    allocate(&mapped.file, at(entries.start), bytes).is_ok()
+    let bytes = entry_at(entries.end) - entry_at(entries.start);
+    allocate(&mapped.file, entry_at(entries.start), bytes).is_ok()
+}
+
+fn entry_at(index: usize) -> usize {
+    ENTRIES_AT + index * size_of::<ChunkEntry>()
 }
 
 fn allocate(file: &File, from: usize, bytes: usize) -> io::Result<()> {

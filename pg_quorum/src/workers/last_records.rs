@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use types::{RelFileNode, RelFork};
 
+use super::wal_switch;
 use crate::local::{free_space, sequences};
 use crate::pg::process::worker;
 use crate::pg::server;
@@ -38,6 +39,9 @@ pub fn write(state: &SharedState) {
     }
     let mut records = LastRecords::gather();
     while !state.give_up_commits() && records.write_some() {}
+    if !state.give_up_commits() {
+        wal_switch::switch_before_hibernation();
+    }
 }
 
 impl LastRecords {

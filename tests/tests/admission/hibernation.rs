@@ -6,15 +6,15 @@ use deployment::ShutdownMode;
 use pg_quorum_tests::cluster::Cluster;
 use pg_quorum_tests::{c_library, replica, sql, wait_for};
 
-use crate::setup::{TIMEOUT, configure, reload};
+use crate::setup::{TIMEOUT, configure, prepare};
 
 const ROWS: &str = "20000";
 
 /// Returns a stopped server with the tables `logged` and `only_here`.
 pub fn hibernated(name: &str) -> Cluster {
-    let cluster = Cluster::start(name);
+    let cluster = prepare(name);
     configure(&cluster.server, "pg_quorum.hibernate_cache", "on");
-    reload(&mut cluster.connect());
+    cluster.start_server();
     sql::execute(
         &mut cluster.connect(),
         &format!(
@@ -41,6 +41,14 @@ pub fn has_cache(cluster: &Cluster) -> bool {
 pub fn restart_with_write_out(cluster: &Cluster, outcome: &str) {
     let library = c_library::start_with_preloaded(cluster, "held_syncfs");
     assert!(!cluster.server.pgdata.join("in_syncfs").exists());
+    let fetched_wal =
+        "SELECT file_offset FROM pg_control_checkpoint(), pg_walfile_name_offset(checkpoint_lsn)";
+    assert!(
+        sql::value(&mut cluster.connect(), fetched_wal)
+            .parse::<u32>()
+            .unwrap()
+            < 1 << 20
+    );
     assert!(has_cache(cluster) && has_unlogged_rows(cluster));
     let outcome = library.with_added_extension(outcome);
     std::fs::write(&outcome, "").unwrap();

@@ -171,7 +171,7 @@ impl ChunkTable {
         self.parts.header.cached.load(Ordering::Relaxed)
     }
 
-    /// Returns how many entries have memory. Those after them have never been touched.
+    /// Returns how many entries have memory.
     pub fn backed_entries(&self) -> usize {
         self.parts.header.backed.load(Ordering::Relaxed) as usize
     }
@@ -355,7 +355,8 @@ impl ChunkTable {
         &self.parts.entries[index as usize]
     }
 
-    pub(super) fn used(&self) -> u32 {
+    /// Returns how many entries were ever used. Those after them are all zeros.
+    pub fn used(&self) -> u32 {
         self.parts.header.used.load(Ordering::Acquire)
     }
 
