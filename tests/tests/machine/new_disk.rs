@@ -1,19 +1,24 @@
 //! A node with clones that gets an empty disk.
 
-use std::process::Command;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use deployment::{ShutdownMode, capture};
 use pg_quorum_tests::cluster::Cluster;
 
-/// Returns the size of a node's page stores, in which shared files count once.
-fn kilobytes_of_pages(cluster: &Cluster, node: usize) -> u64 {
-    let stores = cluster.nodes[node]
-        .segment_dirs()
-        .into_iter()
-        .map(|dir| dir.join("derived"));
-    let sizes = capture(Command::new("du").arg("-skc").args(stores)).expect("du");
-    let total = sizes.split_whitespace().nth_back(1).expect("a total");
-    total.parse().expect("a number")
+/// Returns the size and the inode of the largest file of page images in a segment's store, which has the imported pages. Other
+/// files prove nothing: each clone may compact its keys and metadata at any time, and then has a copy of its own.
+fn imported_pages(segment: &Path) -> (u64, u64) {
+    let root = segment.join("derived");
+    let store = root.join(fs::read_to_string(root.join("CURRENT")).expect("a store").trim());
+    let entries = |directory| fs::read_dir(directory).into_iter().flatten().flatten();
+    let files = entries(store.join("keyspaces")).flat_map(|keyspace| entries(keyspace.path().join("blobs")));
+    let files = files.map(|file| file.metadata().expect("its size"));
+    files
+        .map(|file| (file.len(), file.ino()))
+        .max()
+        .expect("a file of page images")
 }
 
 #[test]
@@ -25,13 +30,13 @@ fn a_healed_node_shares_files_between_clones_as_its_peers_do() {
     }
     cluster.wipe_node(0);
     capture(cluster.quorumctl().arg("heal")).expect("quorumctl heal");
-    let [healed, peer] = [0, 1].map(|node| {
-        cluster.stop_node(node);
-        assert_eq!(cluster.nodes[node].segment_dirs().len(), 4);
-        kilobytes_of_pages(&cluster, node)
-    });
-    assert!(
-        (peer / 2..peer * 6 / 5).contains(&healed),
-        "{healed} kB against {peer} kB"
+    cluster.stop_node(0);
+    let files = Vec::from_iter(
+        cluster.nodes[0]
+            .segment_dirs()
+            .iter()
+            .map(|segment| imported_pages(segment)),
     );
+    assert!(files[0].0 > 1 << 20, "{files:?}");
+    assert_eq!(files, [files[0]; 4]);
 }
