@@ -101,6 +101,9 @@ struct Flags {
     /// Keep snapshots and log so that `quorumctl volume clone --until` can go back this far (default: 0).
     #[arg(long, value_name = "SECONDS")]
     backtrack_seconds: Option<Seconds>,
+    /// The same for a supervisor's databases, if it is longer (default: one hour).
+    #[arg(long, value_name = "SECONDS")]
+    database_backtrack_seconds: Option<Seconds>,
     /// Keep at least this much log, even if nothing needs it.
     #[arg(long, value_name = "BYTES")]
     log_retention_bytes: Option<Size>,
@@ -165,6 +168,7 @@ struct ConfigFile {
     lease_ms: Option<Milliseconds>,
     close_after_ms: Option<Milliseconds>,
     backtrack_seconds: Option<Seconds>,
+    database_backtrack_seconds: Option<Seconds>,
     log_retention_bytes: Option<Size>,
     kept_log: Option<Size>,
     scrub_seconds: Option<Seconds>,
@@ -339,6 +343,12 @@ fn apply_quantities(flags: &Flags, file: &ConfigFile, node: &mut NodeConfig) {
     if let Some(Period(window)) = flags.backtrack_seconds.or(file.backtrack_seconds) {
         node.backtrack = window;
     }
+    if let Some(Period(window)) = flags
+        .database_backtrack_seconds
+        .or(file.database_backtrack_seconds)
+    {
+        node.database_backtrack = window;
+    }
     if let Some(Size(bytes)) = flags.log_retention_bytes.or(file.log_retention_bytes) {
         node.log.retention_bytes = bytes;
     }
@@ -388,6 +398,7 @@ fn check_quantities(node: &NodeConfig) -> anyhow::Result<()> {
         ("lease_ms", node.lease, 0..500),
         ("close_after_ms", node.close_after, 0..1000),
         ("backtrack_seconds", node.backtrack, 1..60_000),
+        ("database_backtrack_seconds", node.database_backtrack, 1..60_000),
         ("scrub_seconds", node.derived.scrub_period, 1..600_000),
     ] {
         if absurd_ms.contains(&duration.as_millis()) {

@@ -104,8 +104,18 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Makes all writes so far durable.
     fn sync(&self) -> io::Result<()>;
     fn set_len(&self, bytes: u64) -> io::Result<()>;
+
+    /// Makes a file whose content does not matter take this much space.
+    fn reserve(&self, bytes: usize) -> io::Result<()> {
+        fill_with_zeros(self, bytes)
+    }
     /// Returns the size of the file in bytes.
     fn size(&self) -> io::Result<u64>;
+}
+
+fn fill_with_zeros(file: &(impl DiskFile + ?Sized), bytes: usize) -> io::Result<()> {
+    file.write_at(&vec![0; bytes], 0)?;
+    file.sync()
 }
 
 /// Reads a whole file, with zeros in place of unreadable blocks: the callers have checksums, and another copy.

@@ -7,9 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
 
 use super::direct::DirectAppends;
-use super::{Disk, DiskFile, Room};
+use super::{Disk, DiskFile, Room, fill_with_zeros};
 
 /// Files of the operating system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -156,6 +158,13 @@ impl DiskFile for RealFile {
         let mut appends = self.appends.lock();
         appends.forget_content_from(bytes);
         self.file.set_len(bytes)
+    }
+
+    fn reserve(&self, bytes: usize) -> io::Result<()> {
+        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, bytes as u64) {
+            Err(Errno::OPNOTSUPP) => fill_with_zeros(self, bytes),
+            allocated => Ok(allocated?),
+        }
     }
 
     fn size(&self) -> io::Result<u64> {

@@ -21,6 +21,7 @@ use types::{Epoch, History, Lsn, SegmentId};
 use wal::{WalLayout, split_run};
 
 use super::frame::{ChecksumSeed, FILE_HEADER_BYTES, FileHeader, Frame};
+use super::known::KnownFrames;
 use super::lost_tail;
 use super::mend::Hole;
 use super::preallocation::{Preallocation, write_zeros};
@@ -236,16 +237,30 @@ impl HotLog {
     /// # Errors
     /// As for [`HotLog::open`].
     pub fn open_needed(open: OpenLog, needed: Range<Lsn>) -> Result<(Arc<HotLog>, Recovered), LogError> {
+        HotLog::open_known(open, needed, &KnownFrames::default())
+    }
+
+    /// Like [`HotLog::open_needed`], for files that this process has had open.
+    ///
+    /// # Errors
+    /// As for [`HotLog::open`].
+    pub fn open_known(
+        open: OpenLog,
+        needed: Range<Lsn>,
+        known: &KnownFrames,
+    ) -> Result<(Arc<HotLog>, Recovered), LogError> {
         let dir_error = |source| LogError::Io {
             path: open.dir.clone(),
             source,
         };
         open.disk.create_dir_all(&open.dir).map_err(dir_error)?;
         remove_recycled(&*open.disk, &open.dir).map_err(dir_error)?;
-        let scan_from = |lsn| recover::scan(&*open.disk, &open.dir, open.segment, &open.history, lsn);
-        let mut scan = scan_from(needed.start)?;
+        let scan_from = |lsn, known: &KnownFrames| {
+            recover::scan(&*open.disk, &open.dir, open.segment, &open.history, lsn, known)
+        };
+        let mut scan = scan_from(needed.start, known)?;
         if needed.start.is_valid() && (scan.found.damage.is_some() || scan.found.scl < needed.end) {
-            scan = scan_from(Lsn::INVALID)?;
+            scan = scan_from(Lsn::INVALID, &KnownFrames::default())?;
         }
         let is_tail_lost = lost_tail::is_noted(&*open.disk, &open.dir).map_err(dir_error)?;
         let Scan {
@@ -613,6 +628,20 @@ impl HotLog {
             }
         }
         Ok(number + 1)
+    }
+
+    /// Removes the earlier content of a recycled file from a stopped log, so that the next opening need not search it for frames.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn cut_unused_tail(&self) -> io::Result<()> {
+        let _last_file = self.last_file.lock();
+        let (number, last, _) = self.tail()?;
+        if !self.is_sound() {
+            return Ok(());
+        }
+        last.file.end_appends();
+        self.cut_after_frames(number, &last)
     }
 
     /// Returns the last file with its number, and the SCL.

@@ -4,6 +4,7 @@
 //! * `hot_log`: append, group fdatasync, cut
 //! * `preallocation`: zeros after the last frame
 //! * `recover`: which parts of the files count after a restart, and which are damaged
+//! * `known`: the frames that need not be read again without a restart
 //! * `mend`: repair of damaged places with peers' records
 //! * `lost_tail`: the note that the log may have been longer
 //! * `read`: records in LSN order, single records, runs for peers
@@ -16,6 +17,7 @@
 
 pub mod frame;
 mod hot_log;
+mod known;
 mod lost_tail;
 mod mend;
 mod preallocation;
@@ -31,6 +33,7 @@ use types::{Epoch, Lsn};
 use wal::InRun;
 
 pub use hot_log::{AppendBatch, Appended, HotLog, LogCounters, LogObserver, LogSettings, OpenLog};
+pub use known::KnownFrames;
 pub use mend::Hole;
 pub use recent_syncs::RecentSyncs;
 pub use recover::{LogError, Recovered};

@@ -33,6 +33,7 @@ use types::{History, Lsn, SegmentId};
 use super::frame::{
     ChecksumSeed, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, FileHeaderError, Frame, FrameHeader,
 };
+use super::known::KnownFrames;
 use super::lost_tail;
 use super::mend::Hole;
 use super::share::{INHERITED, first_own_file, unshare};
@@ -129,13 +130,14 @@ struct Scanner<'a> {
     group_begin: usize,
 }
 
-/// Reads the log, except for the files that end at or below `needed_from`, and cuts off a torn tail.
+/// Reads the log, except for the files that end at or below `needed_from` and for known frames, and cuts off a torn tail.
 pub(super) fn scan(
     disk: &dyn Disk,
     dir: &Path,
     segment: SegmentId,
     history: &History,
     needed_from: Lsn,
+    known: &KnownFrames,
 ) -> Result<Scan, LogError> {
     let io_error = |path: &Path| {
         let path = path.to_owned();
@@ -164,7 +166,7 @@ pub(super) fn scan(
             unshare(disk, &path, &mut file).map_err(io_error(&path))?;
         }
         let kept = scanner
-            .read_file(disk, number, &mut file, &path, is_last)
+            .read_file(disk, number, &mut file, &path, is_last, known)
             .map_err(io_error(&path))?;
         if !kept {
             disk.remove(&path).map_err(io_error(&path))?;
@@ -205,7 +207,14 @@ pub(super) fn find_holes(
     for (&number, log_file) in files {
         let mut content = read_around_bad_blocks(&*log_file.file)?;
         content.truncate(log_file.bytes as usize);
-        scanner.read_frames(number, &Bytes::from(content), log_file.seed, &log_file.path, true);
+        scanner.read_frames(
+            number,
+            &Bytes::from(content),
+            FILE_HEADER_BYTES,
+            log_file.seed,
+            &log_file.path,
+            true,
+        );
     }
     scanner.close_last_hole();
     match scanner.scan.found.damage {
@@ -342,8 +351,13 @@ impl Scanner<'_> {
         file: &mut Arc<dyn DiskFile>,
         path: &Path,
         is_last: bool,
+        known: &KnownFrames,
     ) -> io::Result<bool> {
-        let (content, has_bad_blocks) = read_whole(&**file)?;
+        let known = known.of_file(number);
+        let ((content, has_bad_blocks), known) = match self.read_after_known(&**file, known) {
+            Some(content) => ((content, false), known),
+            None => (read_whole(&**file)?, &[][..]),
+        };
         let is_end_unknown = is_last && has_bad_blocks;
         if is_end_unknown && let Some(dir) = path.parent() {
             lost_tail::note(disk, dir)?;
@@ -376,14 +390,20 @@ impl Scanner<'_> {
             // If older files have been trimmed, the cursor is where the first frame that counts begins.
             self.cursor = Some(header.begun_at);
         }
-        let bytes = self.read_frames(number, &content, header.seed, path, !is_last);
+        let mut read_from = FILE_HEADER_BYTES;
+        if let Some(&(previous_end, place)) = known.last() {
+            self.scan.places.extend(known.iter().copied());
+            (self.cursor, read_from) = (self.cursor.max(Some(previous_end)), place.offset as usize);
+        }
+        let bytes = self.read_frames(number, &content, read_from, header.seed, path, !is_last);
         self.cut_torn_tail(&content, bytes, file)?;
         if is_last && self.scan.found.damage.is_none() {
             if is_end_unknown {
                 // A bad block reads as zeros, but cannot be appended to.
                 file.set_len(bytes as u64)?;
             }
-            let from = self.group_begin.min(bytes);
+            // What was not read is synced, and is not in `content`.
+            let from = self.group_begin.clamp(read_from, bytes);
             file.write_at(&content[from..bytes], from as u64)?;
             file.sync()?;
         }
@@ -399,6 +419,23 @@ impl Scanner<'_> {
             },
         );
         Ok(true)
+    }
+
+    /// Returns a file's content, with zeros between its header and its last known frame. Returns `None` if the whole file has to be
+    /// read, as it has after anything unusual.
+    fn read_after_known(&self, file: &dyn DiskFile, known: &[(Lsn, FramePlace)]) -> Option<Bytes> {
+        let (&(first, _), &(previous_end, place)) = known.first().zip(known.last())?;
+        let mut content = vec![0; file.size().ok()? as usize];
+        let (head, tail) = content.split_at_mut_checked(place.offset as usize)?;
+        let head = head.first_chunk_mut()?;
+        file.read_at(head, 0).ok()?;
+        let header = FileHeader::from_bytes(head).ok()?;
+        let is_filled = file.read_at(tail, place.offset).ok()? == tail.len();
+        let content = Bytes::from(content);
+        let (frame, _) = frame_at(&content, header.seed, place.offset as usize)?;
+        counts_until(self.history, &frame)?;
+        let continues = self.open_hole.is_none() && first == self.cursor.unwrap_or(header.begun_at);
+        (is_filled && continues && frame.previous_end == previous_end).then_some(content)
     }
 
     /// Recreates a damaged header from the first frame, which is intact and has the necessary information.
@@ -425,16 +462,16 @@ impl Scanner<'_> {
         Ok(header)
     }
 
-    /// Reads all intact frames. Returns where they end. If `is_synced`, the whole file had reached the disk.
+    /// Reads the intact frames from `offset` on. Returns where they end. If `is_synced`, the whole file had reached the disk.
     fn read_frames(
         &mut self,
         number: u64,
         content: &Bytes,
+        mut offset: usize,
         seed: ChecksumSeed,
         path: &Path,
         is_synced: bool,
     ) -> usize {
-        let mut offset = FILE_HEADER_BYTES;
         let mut first_in_file = true;
         self.group_begin = FILE_HEADER_BYTES;
         loop {

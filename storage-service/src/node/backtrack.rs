@@ -12,11 +12,14 @@ use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use parking_lot::Mutex;
+use quorum::values::ValueName;
 use types::Lsn;
 
+use super::NodeConfig;
 use crate::derived::{Derived, DerivedError, OpenSnapshot, Snapshot, remove_directory};
 use crate::log::{DiskPressure, HotLog, LogHold};
-use crate::tasks::{Tasks, resume_panic};
+use crate::segment::Segment;
+use crate::tasks::resume_panic;
 
 /// How many snapshots to make in the length of a window. Each may come to cost as much as the page store.
 const SNAPSHOTS_PER_WINDOW: u32 = 3;
@@ -29,6 +32,8 @@ pub struct Backtrack {
     dir: PathBuf,
     /// How far back to reach. Nothing is kept if it is zero.
     window: Duration,
+    /// The same once the volume is a database.
+    database_window: Duration,
     log: Arc<HotLog>,
     /// Oldest first. Locked while a snapshot is open.
     kept: Mutex<Vec<KeptSnapshot>>,
@@ -73,20 +78,29 @@ impl Backtrack {
     }
 
     /// Finds the snapshots in `dir`, and holds their log. Blocks.
-    pub(super) fn open(dir: PathBuf, window: Duration, log: Arc<HotLog>) -> Backtrack {
-        let mut kept = Vec::new();
-        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            match KeptSnapshot::load(&entry.path(), &log) {
+    pub(super) fn open(dir: PathBuf, config: &NodeConfig, segment: &Segment) -> Backtrack {
+        let mut backtrack = Backtrack {
+            dir,
+            window: config.backtrack,
+            database_window: config.backtrack.max(config.database_backtrack),
+            log: Arc::clone(segment.log()),
+            kept: Mutex::default(),
+        };
+        let (window, kept) = (backtrack.window_of(segment), backtrack.kept.get_mut());
+        for entry in fs::read_dir(&backtrack.dir).into_iter().flatten().flatten() {
+            match KeptSnapshot::load(&entry.path(), segment.log()) {
                 Some(snapshot) if !window.is_zero() => kept.push(snapshot),
                 _ => remove_directory(&entry.path()),
             }
         }
         kept.sort_by_key(|snapshot| snapshot.applied);
-        Backtrack {
-            dir,
-            window,
-            log,
-            kept: Mutex::new(kept),
+        backtrack
+    }
+
+    fn window_of(&self, segment: &Segment) -> Duration {
+        match segment.value_file(ValueName::Database).record() {
+            Some(_) => self.database_window,
+            None => self.window,
         }
     }
 
@@ -112,18 +126,23 @@ impl Backtrack {
     }
 
     /// Makes and removes snapshots until the task is aborted.
-    pub(super) async fn run(self: Arc<Self>, tasks: Arc<Tasks>, derived: Arc<Derived>) {
-        if self.window.is_zero() {
+    pub(super) async fn run(self: Arc<Self>, segment: Arc<Segment>, derived: Arc<Derived>) {
+        if self.database_window.is_zero() {
             return;
         }
         let clock = &derived.settings().clock;
+        while self.window_of(&segment).is_zero() {
+            clock.tick(INTERVAL).await;
+        }
         loop {
+            let window = self.window_of(&segment);
             let (this, derived) = (Arc::clone(&self), Arc::clone(&derived));
-            let round = tokio::task::spawn_blocking(move || this.round(&derived, this.log.disk_pressure()));
+            let round =
+                tokio::task::spawn_blocking(move || this.round(&derived, window, this.log.disk_pressure()));
             let Ok(outcome) = round.await.map_err(resume_panic) else {
                 return;
             };
-            tasks.note(Backtrack::TASK, &outcome);
+            segment.tasks.note(Backtrack::TASK, &outcome);
             if let Err(error) = outcome {
                 tracing::warn!(%error, "could not make a snapshot in {}", self.dir.display());
             }
@@ -131,11 +150,11 @@ impl Backtrack {
         }
     }
 
-    fn round(&self, derived: &Derived, pressure: DiskPressure) -> io::Result<()> {
+    fn round(&self, derived: &Derived, window: Duration, pressure: DiskPressure) -> io::Result<()> {
         let mut kept = self.kept.lock();
         let outdated = kept
             .iter()
-            .rposition(|snapshot| snapshot.age() >= self.window)
+            .rposition(|snapshot| snapshot.age() >= window)
             .unwrap_or(0);
         let without_log = kept.partition_point(|snapshot| snapshot.log_from < self.log.begin());
         let in_the_way = match pressure {
@@ -158,7 +177,7 @@ impl Backtrack {
         let applied = derived.applied_lsn();
         let is_due = kept
             .last()
-            .is_none_or(|last| last.applied < applied && last.age() >= self.window / SNAPSHOTS_PER_WINDOW);
+            .is_none_or(|last| last.applied < applied && last.age() >= window / SNAPSHOTS_PER_WINDOW);
         if is_due && pressure == DiskPressure::Low && applied.is_valid() && derived.damage().is_none() {
             kept.extend(
                 self.make(derived, &unfinished)

@@ -38,6 +38,8 @@ pub struct NodeConfig {
     pub keep_retired: Duration,
     /// How far back a clone may begin. If it is zero, no snapshots are kept for that.
     pub backtrack: Duration,
+    /// The same for a supervisor's databases, if it is longer.
+    pub database_backtrack: Duration,
     /// `None` if volumes are not archived.
     pub archive: Option<ArchiveSettings>,
     /// How long to keep the archive of a deleted volume. `None` keeps it for ever.
@@ -71,6 +73,7 @@ impl NodeConfig {
             keep_unassigned: Duration::from_hours(1),
             keep_retired: Duration::from_hours(24),
             backtrack: Duration::ZERO,
+            database_backtrack: Duration::from_hours(1),
             archive: None,
             keep_deleted_archives: None,
             restore_from: Vec::new(),

@@ -15,7 +15,7 @@ use super::{NodeConfig, copy_slots, copy_store, mend, scrub};
 use crate::clock::Clock;
 use crate::derived::{Derived, DerivedSettings, RecordLog};
 use crate::disk::Disk;
-use crate::log::DiskPressure;
+use crate::log::{DiskPressure, KnownFrames};
 use crate::metrics::Latency;
 use crate::segment::{DerivedState, Segment, SegmentError, SegmentSettings};
 
@@ -81,6 +81,7 @@ impl OpenSegment {
         clock: &Clock,
         name: Option<VolumeName>,
         unused_for: Duration,
+        known: &KnownFrames,
     ) -> Result<OpenSegment, SegmentError> {
         let settings = SegmentSettings {
             node: config.name.clone(),
@@ -91,7 +92,7 @@ impl OpenSegment {
             tls: config.tls.clone(),
             clock: clock.clone(),
         };
-        let segment = Segment::open(disk, dir, settings, unused_for)?;
+        let segment = Segment::open_known(disk, dir, settings, unused_for, known)?;
         let log: Arc<dyn RecordLog> = segment.log().clone();
         // The copies of the settings share the node's threads for redo.
         let derived = Derived::open(
@@ -107,11 +108,7 @@ impl OpenSegment {
         let derived = Arc::new(derived);
         check_that_they_fit(&segment, &derived);
         segment.set_derived(Arc::clone(&derived) as Arc<dyn DerivedState>);
-        let backtrack = Backtrack::open(
-            dir.join(Backtrack::DIRECTORY),
-            config.backtrack,
-            Arc::clone(segment.log()),
-        );
+        let backtrack = Backtrack::open(dir.join(Backtrack::DIRECTORY), config, &segment);
         if dir.join(DRILL_FILE).exists() {
             segment.archive.exempt();
         }
@@ -143,7 +140,7 @@ impl OpenSegment {
         let backtrack = Arc::clone(&self.backtrack);
         *self.tasks.lock() = vec![
             keep_running(Backtrack::TASK, segment, derived, move |segment, derived| {
-                Arc::clone(&backtrack).run(Arc::clone(&segment.tasks), derived)
+                Arc::clone(&backtrack).run(segment, derived)
             }),
             keep_running("catching up", segment, derived, |segment, _| segment.catch_up()),
             keep_running("upkeep", segment, derived, |segment, _| segment.keep_up()),

@@ -38,6 +38,7 @@ use super::data_dir::{DataDir, OpenError, io_error};
 use super::{DataDirError, NoAnswer, NodeConfig, OpenSegment, VolumeLabel};
 use crate::clock::Clock;
 use crate::disk::{Disk, is_no_space};
+use crate::log::KnownFrames;
 use crate::segment::{ClosedSegment, META_FILE_NAME, PeerReports};
 
 /// How many segments to open at the start without a request, so that they catch up with their peers.
@@ -96,6 +97,8 @@ struct Entry {
     known_since: Instant,
     last_request: Mutex<Instant>,
     condition: Mutex<Condition>,
+    /// Set until the next opening if this process has closed or cloned the segment, which then has no lease.
+    known_frames: Mutex<Option<KnownFrames>>,
     /// Held while the segment is opened, closed or removed, by a task that is never canceled.
     transition: tokio::sync::Mutex<PeerReports>,
 }
@@ -167,6 +170,7 @@ impl Entry {
             known_since: Instant::now(),
             last_request: Mutex::new(Instant::now()),
             condition: Mutex::new(condition),
+            known_frames: Mutex::default(),
             transition: tokio::sync::Mutex::default(),
         })
     }
@@ -331,7 +335,11 @@ impl Segments {
             Condition::Closed(_) => None,
         };
         let _reservation = self.check_descriptors()?;
-        let (this, unused_for) = (Arc::clone(&self), entry.last_request.lock().elapsed());
+        let (this, known) = (Arc::clone(&self), entry.known_frames.lock().take());
+        let unused_for = match known {
+            Some(_) => self.config.lease,
+            None => entry.last_request.lock().elapsed(),
+        };
         let name = entry.listed().label.and_then(|label| label.name);
         let opened = spawn_blocking(move || {
             this.dir.inspect(segment)?;
@@ -342,6 +350,7 @@ impl Segments {
                 &this.clock,
                 name,
                 unused_for,
+                &known.unwrap_or_default(),
             )
             .map_err(|error| OpenError::Damaged(error.to_string()))
         });

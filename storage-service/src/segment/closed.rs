@@ -74,6 +74,8 @@ impl Segment {
     /// Releases what a stopped segment does not need. Returns the reports to pass to [`Segment::restore_reports`].
     pub fn release(&self) -> PeerReports {
         self.meta.free_reserve();
+        // After a failure, the next opening does it.
+        drop(self.log.cut_unused_tail());
         PeerReports(std::mem::take(&mut self.peers.lock()))
     }
 

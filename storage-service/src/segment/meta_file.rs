@@ -169,8 +169,7 @@ impl MetaFile {
         let fill = || {
             let file = self.disk.open(&self.reserve, true)?;
             if file.size()? < self.reserve_bytes as u64 {
-                file.write_at(&vec![0; self.reserve_bytes], 0)?;
-                file.sync()?;
+                file.reserve(self.reserve_bytes)?;
             }
             Ok::<(), io::Error>(())
         };

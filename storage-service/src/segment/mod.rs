@@ -52,7 +52,7 @@ pub(crate) use values::ValueFile;
 use crate::abort::AbortOnPanic;
 use crate::clock::Clock;
 use crate::disk::{Disk, is_no_space};
-use crate::log::{DiskPressure, HotLog, LogError, LogObserver, LogSettings, LogView, OpenLog};
+use crate::log::{DiskPressure, HotLog, KnownFrames, LogError, LogObserver, LogSettings, LogView, OpenLog};
 use catch_up::Peer;
 use floor_file::FloorFile;
 use meta_file::MetaFile;
@@ -170,6 +170,17 @@ impl Segment {
         settings: SegmentSettings,
         unused_for: Duration,
     ) -> Result<Arc<Segment>, SegmentError> {
+        Segment::open_known(disk, dir, settings, unused_for, &KnownFrames::default())
+    }
+
+    /// Like [`Segment::open`], for log files that this process has had open.
+    pub(crate) fn open_known(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        settings: SegmentSettings,
+        unused_for: Duration,
+        known: &KnownFrames,
+    ) -> Result<Arc<Segment>, SegmentError> {
         let (meta_file, meta) = MetaFile::open(Arc::clone(&disk), dir, &settings.node)?;
         let slots = SlotsFile::open(Arc::clone(&disk), dir);
         let values = ValueName::ALL.map(|name| ValueFile::open(Arc::clone(&disk), dir, name));
@@ -182,7 +193,7 @@ impl Segment {
             layout: meta.base.map(|complete| WalLayout::new(&complete.facts)),
             settings: settings.log,
         };
-        let (log, found) = HotLog::open_needed(open, floor.load()..meta.scl)?;
+        let (log, found) = HotLog::open_known(open, floor.load()..meta.scl, known)?;
         let segment = meta.segment;
         let has_base = meta.base.is_some();
         let (scl, vdl) = if has_base {

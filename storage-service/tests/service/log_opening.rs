@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use storage_service::disk::{Disk, DiskFile, RealDisk};
-use storage_service::log::{HotLog, LogRecords, LogSettings, Needs, OpenLog};
+use storage_service::log::{HotLog, KnownFrames, LogRecords, LogSettings, Needs, OpenLog};
 use types::{History, Lsn, SegmentId};
 use uuid::Uuid;
 use wal::{RawRecord, WalLayout};
 
 use crate::derived_support::{BASE, FACTS, WalWriter, main_fork};
-use crate::log_support::{Place, epoch, history};
+use crate::log_support::{Place, batch, epoch, history};
 
 /// A disk or a file that counts the bytes that are read, and cannot read one offset.
 struct Watched<T> {
@@ -124,6 +124,10 @@ impl Written {
 
     /// Returns the log, and the bytes that were read to open it.
     fn open(&self, needed_from: Lsn, bad_offset: u64) -> (Arc<HotLog>, u64) {
+        self.open_known(needed_from, bad_offset, &KnownFrames::default())
+    }
+
+    fn open_known(&self, needed_from: Lsn, bad_offset: u64, known: &KnownFrames) -> (Arc<HotLog>, u64) {
         let read_bytes = Arc::new(AtomicU64::new(0));
         let open = OpenLog {
             disk: Arc::new(Watched {
@@ -137,7 +141,7 @@ impl Written {
             layout: Some(WalLayout::new(&FACTS)),
             settings: LogSettings::default(),
         };
-        let (log, found) = HotLog::open_needed(open, needed_from..self.end()).unwrap();
+        let (log, found) = HotLog::open_known(open, needed_from..self.end(), known).unwrap();
         assert_eq!(found.damage, None);
         (log, read_bytes.load(Ordering::Relaxed))
     }
@@ -240,4 +244,67 @@ fn an_unreadable_last_block_is_not_taken_for_a_torn_write_even_after_another_res
         let (log, _) = written.open(Lsn::INVALID, bad_offset);
         assert!(log.scl() < written.end() && log.is_tail_lost());
     }
+}
+
+fn assert_has(log: &HotLog, records: &[RawRecord]) {
+    assert_eq!((log.begin(), log.scl()), (BASE, records.last().unwrap().end));
+    for skipped in (1..records.len()).step_by(97) {
+        let mut found = LogRecords::default();
+        log.read_records(records[skipped - 1].end, usize::MAX, &mut found)
+            .unwrap();
+        assert!(
+            found
+                .iter()
+                .map(|record| record.bytes)
+                .eq(records[skipped..].iter().map(|record| &record.bytes[..]))
+        );
+    }
+}
+
+#[test]
+fn known_frames_are_not_read_again_and_count_only_as_far_as_the_history_has_them() {
+    let mut written = Written::new(3000, 400 << 10);
+    let mut known = written.open(Lsn::INVALID, u64::MAX).0.known_frames(Lsn::MAX);
+    for _ in 0..2 {
+        let (log, read_bytes) = written.open_known(Lsn::INVALID, u64::MAX, &known);
+        assert!(
+            read_bytes < written.bytes / 2,
+            "{read_bytes} of {}",
+            written.bytes
+        );
+        assert_has(&log, &written.records);
+        known = log.known_frames(Lsn::MAX);
+    }
+    written.records.truncate(1500);
+    written.history = written.history.prefix(1500);
+    assert_has(
+        &written.open_known(Lsn::INVALID, u64::MAX, &known).0,
+        &written.records,
+    );
+}
+
+/// Recovery writes the last group of frames again, which here begins in the part that it has not read.
+#[test]
+fn known_frames_of_the_last_group_stay_intact() {
+    let mut written = Written::new(1, 4 << 20);
+    let mut writer = WalWriter::new(FACTS, written.end());
+    written.history = written.history.prefix(1);
+    let place = Place {
+        disk: Arc::new(RealDisk),
+        dir: written.dir.path().to_owned(),
+        file_bytes: 4 << 20,
+    };
+    let (log, _) = place.open(&written.history);
+    for block in 1..1000 {
+        let record = [writer.heap_insert(main_fork(16384), block, 1, &[7; 200])];
+        log.hot.append(batch(epoch(1), written.end(), &record));
+        written.records.extend(record);
+    }
+    log.run();
+    assert_eq!(log.hot.drain(), written.end());
+    log.hot.stop();
+    log.hot.cut_unused_tail().unwrap();
+    let (log, read_bytes) = written.open_known(Lsn::INVALID, u64::MAX, &log.hot.known_frames(Lsn::MAX));
+    assert!(read_bytes < log.bytes_on_disk() / 2);
+    assert_has(&written.open(Lsn::INVALID, u64::MAX).0, &written.records);
 }

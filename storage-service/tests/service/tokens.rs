@@ -763,3 +763,76 @@ async fn wait_for(config: &ClientConfig, is_allowed: bool) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_router_sees_members_and_servers_and_nothing_else() {
+    let site = Site::start().await;
+    let ours = site.volume;
+    let make = |name, volume, role| site.with_token(&token(&site.pki(), name, volume, role, HOUR));
+    let (compute, router) = (
+        make("compute", ours, Role::Compute),
+        make("router", ours, Role::Router),
+    );
+    compute
+        .admin()
+        .assign_segment(site.create(ours))
+        .await
+        .expect("an answer");
+    let (context, name) = (site.promise(ours).context, "database".to_owned());
+    let record = quorum::values::DatabaseRecord {
+        number: 1,
+        content: b"{}".to_vec(),
+    };
+    let load = v1::LoadValueRequest {
+        context: context.clone(),
+        name: name.clone(),
+        known: None,
+    };
+    let save = v1::SaveValueRequest {
+        context,
+        name,
+        saved: Some(quorum::values::SavedValue::from(record).into()),
+    };
+    let values = |calls: &Calls| v1::values_client::ValuesClient::new(calls.service());
+    assert_eq!(code(values(&compute).save_value(save.clone()).await), None);
+
+    let mut answers = vec![
+        ("load value", code(values(&router).load_value(load).await)),
+        ("save value", code(values(&router).save_value(save).await)),
+        (
+            "health",
+            code(router.admin().get_health(v1::HealthRequest {}).await),
+        ),
+        (
+            "lock",
+            code(router.admin().lock_name(v1::LockNameRequest::default()).await),
+        ),
+        (
+            "drain",
+            code(
+                router
+                    .admin()
+                    .set_draining(v1::SetDrainingRequest::default())
+                    .await,
+            ),
+        ),
+    ];
+    answers.extend(site.reads(&router, ours).await);
+    answers.extend(site.writes(&router, ours).await);
+    answers.extend(
+        site.reads(&make("stranger", VolumeId::random(), Role::Router), ours)
+            .await,
+    );
+    answers.retain(|(_, answer)| *answer != Some(Code::PermissionDenied));
+    assert_eq!(answers, [("status", None), ("outlook", None)]);
+    for (calls, has_record) in [(compute, true), (router, false)] {
+        let status = calls.segment().status(v1::StatusRequest::default()).await;
+        assert_eq!(
+            status.expect("an answer").into_inner().segments[0]
+                .record
+                .is_some(),
+            has_record
+        );
+    }
+    site.node.stop().await;
+}

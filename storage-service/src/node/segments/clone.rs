@@ -47,7 +47,7 @@ impl Segments {
             name: request.name.clone(),
         };
         let _whole_log = log.hold(Lsn::INVALID);
-        let mut administration = None;
+        let (mut administration, mut known) = (None, None);
         let added = self.add(&label, |dir, segment| {
             let (offer, snapshot) = make_offer(original, request.until, dir, segment)?;
             let fork = agree(&offer)?;
@@ -65,6 +65,7 @@ impl Segments {
                 ),
                 None => Lsn::INVALID,
             };
+            known = Some(log.known_frames(meta.scl));
             log.link_into(
                 &dir.join("log"),
                 segment,
@@ -94,7 +95,9 @@ impl Segments {
             Ok(())
         });
         drop(administration);
-        added
+        let segment = added?;
+        *self.entry(request.clone, segment)?.known_frames.lock() = known;
+        Ok(segment)
     }
 
     fn fork_pages(&self, dir: &Path, request: &CloneRequest, lsn: Lsn) -> Result<Lsn, DerivedError> {

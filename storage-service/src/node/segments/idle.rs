@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
+use types::Lsn;
 
 use super::{Condition, Entry, Removal, Segments};
 use crate::node::NoAnswer;
@@ -24,6 +25,7 @@ impl Segments {
         let mut unarchived = spawn_blocking(move || this.unarchived())
             .await
             .unwrap_or_default();
+        let mut is_short = false;
         loop {
             self.clock.tick(INTERVAL).await;
             self.open_for_scrub(&mut scrubbed).await;
@@ -31,7 +33,7 @@ impl Segments {
             let mut swept = Ok(());
             for entry in self.entries() {
                 let segment = entry.segment;
-                if let Err(problem) = self.sweep_segment(entry).await {
+                if let Err(problem) = self.sweep_segment(entry, is_short).await {
                     tracing::warn!(node = %self.config.name, %segment, ?problem, "could not put an unused segment away");
                     swept = Err(format!("segment {segment}: {problem:?}"));
                 }
@@ -44,10 +46,12 @@ impl Segments {
                     Duration::ZERO
                 } else {
                     this.config.keep_retired
-                })
+                });
+                this.is_short_of_room()
             };
-            if let Err(error) = spawn_blocking(free).await {
-                crate::tasks::resume_panic(error);
+            match spawn_blocking(free).await {
+                Ok(is_still_short) => is_short = is_still_short,
+                Err(error) => crate::tasks::resume_panic(error),
             }
         }
     }
@@ -94,16 +98,16 @@ impl Segments {
         }
     }
 
-    async fn sweep_segment(self: &Arc<Self>, entry: Arc<Entry>) -> Result<(), NoAnswer> {
+    async fn sweep_segment(self: &Arc<Self>, entry: Arc<Entry>, is_short: bool) -> Result<(), NoAnswer> {
         // An earlier version formatted a segment without a volume in every empty directory.
         let is_overdue = entry.label.is_none() || entry.known_since.elapsed() >= self.config.keep_unassigned;
         if is_overdue && entry.condition().is_unassigned() {
             return tokio::spawn(Arc::clone(self).remove_in_turn(entry, Removal::Unassigned)).await?;
         }
         // Only an open segment gives up its snapshots and their log.
-        if !self.config.backtrack.is_zero() && matches!(entry.condition(), Condition::Closed(_)) {
-            let (this, dir) = (Arc::clone(self), self.dir.segment(entry.segment));
-            if spawn_blocking(move || this.is_short_of_room() && Backtrack::has_snapshots(&dir)).await? {
+        if is_short && matches!(entry.condition(), Condition::Closed(_)) {
+            let dir = self.dir.segment(entry.segment);
+            if spawn_blocking(move || Backtrack::has_snapshots(&dir)).await? {
                 entry.note_request();
                 return self.open(entry).await.map(drop);
             }
@@ -155,11 +159,13 @@ impl Segments {
             open.stop();
             tracing::info!(node = %self.config.name, %segment, "closed an idle segment");
             let kept = open.segment.release();
+            let known = open.segment.log().known_frames(Lsn::MAX);
             drop(open);
-            (kept, Condition::on_disk(&self.dir, segment))
+            (kept, known, Condition::on_disk(&self.dir, segment))
         };
-        let (kept, condition) = spawn_blocking(close).await?;
+        let (kept, known, condition) = spawn_blocking(close).await?;
         *reports = kept;
+        *entry.known_frames.lock() = Some(known);
         *entry.condition.lock() = condition;
         Ok(())
     }
