@@ -39,15 +39,13 @@ impl Volumes {
         let list = match known {
             Some((_, list)) => list,
             None => {
-                let config = self.config(Some(volume))?;
-                let observed = client::observe_volume(&config).await;
-                let list = ServerList::new(observed.map_err(Problem::unavailable)?, &config.transport);
+                let list = ServerList::locate(&self.config(Some(volume))?).await;
                 let list = Arc::new(list.map_err(Problem::unavailable)?);
                 lists.lock().insert(volume, (Instant::now(), Arc::clone(&list)));
                 list
             }
         };
-        let servers = list.servers().await;
+        let servers = list.running_servers().await;
         if servers.is_err() {
             lists.lock().remove(&volume);
         }
