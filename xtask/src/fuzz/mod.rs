@@ -1,6 +1,6 @@
 //! `cargo xtask fuzz`: runs each fuzzer for a while.
 //!
-//! The code that they run is in `crates/hostile`, whose tests do the same on every `cargo test`. The fuzzers search
+//! Most of them run `crates/hostile`, and all have property tests that do the same on every `cargo test`. The fuzzers search
 //! further, guided by coverage and under AddressSanitizer. The crates of the project have no unsafe code, but
 //! decompression has, and the sanitizer also checks allocations: a single one of more than [`MALLOC_LIMIT_MB`] is a
 //! finding.
