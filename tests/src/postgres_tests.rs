@@ -38,6 +38,20 @@ impl PostgresTests {
     /// # Panics
     /// If the source package is not prepared, or if the program cannot be started.
     pub fn run(self, server: &Server, directory: &Path) -> Outcome {
+        self.run_as(server, directory, "postgres", &[])
+    }
+
+    /// Like [`PostgresTests::run`], as another superuser and with variables for libpq, such as `PGPASSWORD`.
+    ///
+    /// # Panics
+    /// As for [`PostgresTests::run`].
+    pub fn run_as(
+        self,
+        server: &Server,
+        directory: &Path,
+        user: &str,
+        environment: &[(&str, &str)],
+    ) -> Outcome {
         let source = PostgresSource::prepared(&server.binaries).expect("the server's source package");
         let (tests, schedule, database, program) = match self {
             PostgresTests::CoreRegression => (
@@ -80,7 +94,8 @@ impl PostgresTests {
             .arg(format!("--schedule={}", input.join(schedule).display()))
             .arg(format!("--port={}", server.port))
             .arg(format!("--dbname={database}"))
-            .args(["--host=127.0.0.1", "--user=postgres"]);
+            .args(["--host=127.0.0.1", &format!("--user={user}")])
+            .envs(environment.iter().copied());
         if self == PostgresTests::CoreRegression {
             command.arg(CONCURRENT_TESTS);
         }

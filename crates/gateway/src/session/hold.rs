@@ -166,7 +166,7 @@ impl Hold<'_> {
                     reason
                 }
                 Err(Failure::Mismatch(reason)) => {
-                    let hint = "The server's log has details. \"quorumctl database adopt\" prints the key for servers that are run by hand.";
+                    let hint = "See the server's log. \"quorumctl database adopt --gateway-key-file\" writes the key.";
                     return Err(
                         Refusal::new(sqlstate::CONNECTION_REJECTED, describe(&reason)).with_hint(hint)
                     );
@@ -225,7 +225,9 @@ impl Hold<'_> {
 async fn attempt(database: &Database, login: &Login<'_>, server: &Server) -> Result<Backend, Failure> {
     let unlisted = async {
         sleep(UNLISTED_TIMEOUT).await;
-        database.wait_for(|view| !view.has(server)).await;
+        database
+            .wait_for(|view| !view.has(server) || view.supersedes(server))
+            .await;
     };
     tokio::select! {
         outcome = login.attempt(&server.address) => outcome,

@@ -1,0 +1,65 @@
+//! Tests that the default run skips.
+
+use api::State;
+use deployment::Server;
+use pg_quorum_tests::postgres_tests::PostgresTests;
+use pg_quorum_tests::service::{Options, Service, connect};
+use pg_quorum_tests::sql;
+
+use crate::assert_contains;
+
+#[test]
+fn postgresqls_core_regression_tests_pass_through_the_gateway() {
+    let service = Service::start("gateway-regression");
+    let config: postgres::Config = service.create("shop", &[]).uri.parse().unwrap();
+    let password = str::from_utf8(config.get_password().unwrap()).unwrap();
+    let server = Server {
+        port: service.gateways[0].port,
+        ..service.writer("shop")
+    };
+    let environment = [
+        ("PGPASSWORD", password),
+        ("PGSSLMODE", "require"),
+        ("PGCHANNELBINDING", "require"),
+        ("HOME", "/nonexistent"),
+    ];
+    let directory = service.directory().join("regress");
+    let outcome = PostgresTests::CoreRegression.run_as(&server, &directory, "app.shop", &environment);
+    if let Some(failure) = outcome.failure {
+        panic!("{failure}");
+    }
+    assert!(outcome.scripts > 200);
+}
+
+#[test]
+fn a_wake_without_a_login_ends_early_and_a_name_can_be_used_again() {
+    let service = Service::start_with(
+        "gateway-wakes",
+        Options {
+            plain: true,
+            ..Options::default()
+        },
+    );
+    let uri = service.create("shop", &["--sleep-after=200ms"]).uri;
+    service.psql(&uri, "CREATE TABLE first ()");
+    service.wait_for_state("shop", State::Sleeping);
+    service.run(&["set", "shop", "--sleep-after=1h"]);
+    let refused = service
+        .try_psql(&format!("{uri}&password=wrong"), "")
+        .unwrap_err();
+    assert_contains(&refused, "password authentication failed");
+    service.wait_for_state("shop", State::Sleeping);
+
+    // No replica takes over, so the client waits for a new compute.
+    service.psql(&uri, "INSERT INTO first DEFAULT VALUES");
+    service.kill_writer("shop");
+    let mut session = connect(&uri);
+    assert_eq!(
+        sql::value(&mut session, "SELECT count(*) FROM first, pg_sleep(4)"),
+        "1"
+    );
+
+    service.run(&["delete", "shop", "--yes"]);
+    let uri = service.create("shop", &[]).uri;
+    assert_eq!(service.psql(&uri, "SELECT to_regclass('first') IS NULL"), "t");
+}
