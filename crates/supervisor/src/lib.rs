@@ -1,7 +1,22 @@
 //! Starts and stops the computes of databases, and serves the API and the console.
+//!
+//! ```text
+//!  http ──▶ service ──▶ decide      which computes should exist; no I/O
+//!              ├──────▶ processes   agents and their servers
+//!              ├──────▶ volumes     the storage nodes, which also keep each database's record
+//!              └──────▶ keys        passwords, certificates, tokens
+//! ```
+//!
+//! The supervisor never forces a takeover, so none of its mistakes can lose a commit.
 
+mod command_line;
+pub mod decide;
 pub mod http;
 pub mod keys;
 pub mod processes;
 pub mod record;
+pub mod service;
+mod startup;
 pub mod volumes;
+
+pub use command_line::main;

@@ -1,0 +1,202 @@
+//! The command line of `quorum-supervisor`.
+
+use std::net::SocketAddr;
+use std::num::NonZeroUsize;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Args, Parser, Subcommand};
+use input::{Seconds, Size};
+use tracing_subscriber::EnvFilter;
+
+use crate::service::Endpoint;
+use crate::startup;
+
+const DATA_DIR: &str = "/var/lib/quorum-supervisor";
+const TOKEN_LIFETIMES: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_hours(3650 * 24);
+
+/// Run pg_quorum databases on this machine, and serve their API and console.
+///
+/// Computes keep running when the supervisor ends, and the next supervisor adopts them.
+#[derive(Parser)]
+#[command(name = "quorum-supervisor", version, subcommand_negates_reqs = true)]
+struct Cli {
+    #[command(flatten)]
+    flags: Flags,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Stop all computes of a supervisor that is not running
+    StopComputes,
+}
+
+#[derive(Args)]
+pub struct Flags {
+    /// The directory for the computes' caches and logs
+    #[arg(long, env = "QUORUM_SUPERVISOR_DATA_DIR", value_name = "DIR", default_value = DATA_DIR, global = true)]
+    pub data_dir: PathBuf,
+    /// Addresses of the storage nodes, including spare ones
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_NODES",
+        value_name = "HOST:PORT,…",
+        required = true
+    )]
+    pub nodes: Option<String>,
+    /// The directory of `quorumctl pki init` [default: the nodes have no TLS]
+    #[arg(long, env = "QUORUM_SUPERVISOR_AUTHORITY", value_name = "DIR")]
+    pub authority: Option<PathBuf>,
+    /// The directory for the supervisor's own keys [default: AUTHORITY/supervisor, or else DATA_DIR/keys]
+    #[arg(long, env = "QUORUM_SUPERVISOR_KEYS", value_name = "DIR")]
+    pub keys: Option<PathBuf>,
+    /// The address of API and console; any but a loopback address requires --tls-cert
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_LISTEN",
+        value_name = "ADDRESS:PORT",
+        default_value = "127.0.0.1:7180"
+    )]
+    pub listen: SocketAddr,
+    /// The certificate of API and console (PEM)
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_TLS_CERT",
+        value_name = "FILE",
+        requires = "tls_key"
+    )]
+    pub tls_cert: Option<PathBuf>,
+    /// The certificate's key (PEM)
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_TLS_KEY",
+        value_name = "FILE",
+        requires = "tls_cert"
+    )]
+    pub tls_key: Option<PathBuf>,
+    /// The address at which clients reach the gateways, for URIs and certificates
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_GATEWAY",
+        value_name = "HOST:PORT",
+        default_value = "localhost:6432"
+    )]
+    pub gateway: Endpoint,
+    /// Write DATA_DIR/gateway.token for a gateway that runs under this account
+    #[arg(long, env = "QUORUM_SUPERVISOR_GATEWAY_USER", value_name = "NAME")]
+    pub gateway_user: Option<String>,
+    /// The account that runs the computes
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_COMPUTE_USER",
+        value_name = "NAME",
+        default_value = "postgres"
+    )]
+    pub compute_user: String,
+    /// The address at which computes listen, and gateways reach them
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_COMPUTE_HOST",
+        value_name = "HOST",
+        default_value = "127.0.0.1"
+    )]
+    pub compute_host: String,
+    /// The ports for computes
+    #[arg(long, env = "QUORUM_SUPERVISOR_COMPUTE_PORTS", value_name = "FIRST-LAST", default_value = "20000-21999", value_parser = parse_ports)]
+    pub compute_ports: RangeInclusive<u16>,
+    /// An installation of PostgreSQL with the extension; the first one is for new databases [default: those that are found]
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_POSTGRES",
+        value_name = "BINDIR",
+        value_delimiter = ','
+    )]
+    pub postgres: Vec<PathBuf>,
+    /// The control group below which computes run [default: the supervisor's own]
+    #[arg(long, env = "QUORUM_SUPERVISOR_CGROUP", value_name = "DIR")]
+    pub cgroup: Option<PathBuf>,
+    /// The disk space for the caches of sleeping databases
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_CACHE_BUDGET",
+        value_name = "SIZE",
+        default_value = "10GB"
+    )]
+    pub cache_budget: Size,
+    /// The number of computes that may run at a time
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_MAX_COMPUTES",
+        value_name = "N",
+        default_value = "100"
+    )]
+    pub max_computes: NonZeroUsize,
+    /// The lifetime of computes' and gateways' tokens, which are renewed after a third of it
+    #[arg(long, env = "QUORUM_SUPERVISOR_TOKEN_LIFETIME", value_name = "DURATION", default_value = "90d", value_parser = parse_lifetime)]
+    pub token_lifetime: Duration,
+    /// Wait this long for a silent node before replacing its segments of sleeping databases
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_REPLACE_AFTER",
+        value_name = "DURATION",
+        default_value = "10min"
+    )]
+    pub replace_after: Seconds,
+    /// The file with the settings of the archive's store, as for the nodes
+    #[arg(long, env = "QUORUM_SUPERVISOR_ARCHIVE_CREDENTIALS", value_name = "FILE")]
+    pub archive_credentials: Option<PathBuf>,
+    /// The file with the key of an encrypted archive
+    #[arg(long, env = "QUORUM_SUPERVISOR_ARCHIVE_KEY", value_name = "FILE")]
+    pub archive_key: Option<PathBuf>,
+}
+
+fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
+    text.split_once('-')
+        .and_then(|(first, last)| Some(first.trim().parse().ok()?..=last.trim().parse().ok()?))
+        .filter(|ports| !ports.is_empty() && *ports.start() > 0)
+        .ok_or("expected a range such as 20000-21999")
+}
+
+fn parse_lifetime(text: &str) -> Result<Duration> {
+    let lifetime = text.parse::<Seconds>()?.0;
+    anyhow::ensure!(TOKEN_LIFETIMES.contains(&lifetime), "expected 5s to 3650d");
+    Ok(lifetime)
+}
+
+/// Runs `quorum-supervisor` with the command line of the process.
+pub fn main() -> ExitCode {
+    let cli = Cli::parse();
+    tracing_subscriber::fmt()
+        .with_env_filter(EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info")))
+        .with_writer(std::io::stderr)
+        .log_internal_errors(false)
+        .with_target(false)
+        .with_ansi(false)
+        .init();
+    // A database whose task has panicked would silently stay as it is. A restart costs no query.
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::exit(1);
+    }));
+    match run(cli) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("quorum-supervisor: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(cli: Cli) -> Result<()> {
+    let runtime = tokio::runtime::Runtime::new()?;
+    match cli.command {
+        Some(Command::StopComputes) => runtime.block_on(startup::stop_computes(&cli.flags.data_dir)),
+        None => runtime.block_on(startup::run(cli.flags)),
+    }
+}

@@ -1,0 +1,75 @@
+//! Decides which computes a database has: policy, reports and time go in, commands come out. No I/O, no clock.
+//!
+//! A [`Planner`] may be replaced with a new one at any moment, and any command may be lost. It does not decide who writes: a
+//! compute that it starts as a writer gets the volume only if no other server holds the lease.
+
+mod backoff;
+mod planner;
+mod replicas;
+mod scaling;
+mod sleep;
+
+use std::collections::BTreeMap;
+
+use agent::messages::{Order, Report, StartAs};
+use api::Policy;
+use quorum::Monotonic;
+
+pub use planner::Planner;
+pub use sleep::WAKE_WITHOUT_LOGIN;
+
+/// The number of a compute within its database. It is used again after the compute has been removed.
+pub type Slot = u32;
+
+/// The volume's writer according to the storage nodes. It may be a few seconds old.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Lease {
+    #[default]
+    Unknown,
+    Free,
+    Own(Slot),
+    /// A server that this supervisor does not run.
+    Foreign,
+}
+
+/// The input of one decision.
+#[derive(Clone, Copy, Debug)]
+pub struct Situation<'a> {
+    pub now: Monotonic,
+    pub policy: &'a Policy,
+    /// False if the database must have no computes.
+    pub may_run: bool,
+    /// Whether a client or a command waits for the writer, or uses it.
+    pub is_wanted: bool,
+    /// Whether a planned failover needs a replica, whatever the policy says.
+    pub needs_replica: bool,
+    pub computes: &'a BTreeMap<Slot, Report>,
+    pub lease: Lease,
+    /// No compute can use more cores than its machine has.
+    pub machine_cores: f64,
+}
+
+impl Situation<'_> {
+    /// Returns all computes but one.
+    fn others(&self, writer: Slot) -> impl Iterator<Item = (Slot, &Report)> {
+        self.computes
+            .iter()
+            .map(|(slot, report)| (*slot, report))
+            .filter(move |(slot, _)| *slot != writer)
+    }
+
+    fn free_slot(&self) -> Slot {
+        (1..Slot::MAX)
+            .find(|slot| !self.computes.contains_key(slot))
+            .expect("a database has few computes")
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Command {
+    Start(Slot, StartAs),
+    Order(Slot, Order),
+    Kill(Slot),
+    /// Forget a compute that has ended.
+    Remove(Slot),
+}

@@ -1,0 +1,96 @@
+//! The replicas of a database that has a writer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use agent::messages::{Order, Phase, Report, StartAs};
+use quorum::Monotonic;
+
+use super::backoff::{Backoff, STABLE_AFTER};
+use super::scaling::Scaling;
+use super::{Command, Situation, Slot};
+
+/// How long a draining replica's clients may stay. Pools never leave by themselves.
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(5);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Replicas {
+    pub backoff: Backoff,
+    /// The replicas above the policy's minimum. They come and go, so they take over only by an order.
+    pub added: BTreeSet<Slot>,
+    scaling: Scaling,
+    draining_since: BTreeMap<Slot, Monotonic>,
+    /// The last moment at which a replica was missing or not ready.
+    incomplete_at: Monotonic,
+}
+
+impl Replicas {
+    pub fn decide(&mut self, situation: &Situation<'_>, writer: Slot) -> Vec<Command> {
+        let (now, bounds, limits) = (
+            situation.now,
+            situation.policy.replicas,
+            situation.computes[&writer].limits,
+        );
+        let is_serving = |report: &Report| report.phase != Phase::Stopping && !report.is_draining;
+        let serving = Vec::from_iter(situation.others(writer).filter(|(_, report)| is_serving(report)));
+        let target = self
+            .scaling
+            .target(situation, serving.len() as u32)
+            .max(situation.needs_replica.into()) as usize;
+        self.added = situation.others(writer).map(|(slot, _)| slot).collect();
+        for (slot, _) in serving.iter().take(bounds.min as usize) {
+            self.added.remove(slot);
+        }
+
+        let mut commands = self.stop_drained(situation, writer);
+        for (index, (slot, report)) in serving.iter().enumerate() {
+            if report.phase != Phase::Replica {
+                self.incomplete_at = now;
+            } else if report
+                .limits
+                .iter()
+                .zip(limits)
+                .any(|(own, writers)| *own < writers)
+            {
+                // The writer has restarted with higher limits, so PostgreSQL has paused this replica's redo.
+                commands.push(Command::Order(*slot, Order::Stop));
+            } else if index >= target && !situation.needs_replica {
+                commands.push(Command::Order(*slot, Order::Drain));
+            }
+        }
+        if serving.len() < target {
+            self.incomplete_at = now;
+            let is_required = serving.len() < bounds.min as usize;
+            let has_room = situation.computes.len() <= bounds.max as usize;
+            if (is_required || situation.needs_replica || has_room)
+                && self.backoff.is_over(now, situation.needs_replica)
+            {
+                let slot = situation.free_slot();
+                if !is_required {
+                    self.added.insert(slot);
+                }
+                commands.push(Command::Start(slot, StartAs::Replica { limits }));
+            }
+        }
+        if self.incomplete_at.until(now) >= STABLE_AFTER {
+            self.backoff = Backoff::default();
+        }
+        commands
+    }
+
+    fn stop_drained(&mut self, situation: &Situation<'_>, writer: Slot) -> Vec<Command> {
+        let (earlier, mut commands) = (std::mem::take(&mut self.draining_since), Vec::new());
+        for (slot, report) in situation.others(writer) {
+            if report.is_draining && report.phase == Phase::Replica {
+                let since = earlier.get(&slot).copied().unwrap_or(situation.now);
+                self.draining_since.insert(slot, since);
+                if since.until(situation.now) >= DRAIN_TIMEOUT {
+                    commands.push(Command::Order(slot, Order::Stop));
+                } else if report.awake_reasons.is_empty() {
+                    commands.push(Command::Order(slot, Order::StopIfIdle(Duration::ZERO)));
+                }
+            }
+        }
+        commands
+    }
+}

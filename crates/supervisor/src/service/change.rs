@@ -1,0 +1,226 @@
+//! The operations that change a database.
+
+use std::sync::Arc;
+
+use agent::messages::{Alteration, Phase};
+use api::{Access, Change, DatabaseName, Failover, Problem};
+use quorum::succession::{ServerReport, ServerState};
+
+use super::Service;
+use super::database::{Database, OPERATION_TIMEOUT, Status, compute_name};
+use crate::record::{Record, Stage};
+
+fn conflict(record: &Record, state: &str) -> Problem {
+    Problem::conflict(format!("database {} {state}", record.name))
+}
+
+pub(super) fn require_complete(record: &Record) -> Result<(), Problem> {
+    match record.stage {
+        Stage::Creating => Err(conflict(
+            record,
+            "is not complete: repeat the command that creates it, or delete it",
+        )),
+        Stage::Deleting => Err(conflict(record, "is being deleted")),
+        Stage::Ready | Stage::Stopped => Ok(()),
+    }
+}
+
+/// Checks that the supervisor may start a writer.
+pub(super) fn require_running(record: &Record) -> Result<(), Problem> {
+    match record.stage {
+        Stage::Stopped => Err(conflict(record, "is stopped: start it first")),
+        _ if !record.policy.is_managed => Err(conflict(
+            record,
+            "is not managed: its servers are started and changed by hand",
+        )),
+        _ => require_complete(record),
+    }
+}
+
+/// Returns the fit replica of this name, or the best one.
+fn successor<'a>(servers: &'a [ServerReport], name: Option<&str>) -> Option<&'a ServerReport> {
+    servers
+        .iter()
+        .filter(|server| server.state == ServerState::Streaming && server.is_fit() == Some(true))
+        .filter(|server| name.is_none_or(|name| server.name == name))
+        .max_by_key(|server| server.rank())
+}
+
+fn no_successor(servers: &[ServerReport], failure: Option<String>) -> Problem {
+    let obstacles = servers.iter().flat_map(|server| {
+        server
+            .obstacles()
+            .iter()
+            .chain(server.details.iter().flat_map(|details| &details.waiting_reason))
+    });
+    let reasons = String::from_iter(obstacles.chain(&failure).map(|reason| format!("; {reason}")));
+    Problem::conflict(format!("no such replica is fit to become the writer{reasons}"))
+}
+
+impl Service {
+    pub async fn change(&self, name: &DatabaseName, change: Change) -> Result<api::Database, Problem> {
+        self.operate(name, move |service, database| async move {
+            let Change {
+                policy,
+                parameters,
+                hba,
+                ident,
+                defer_restart,
+            } = change;
+            let record = database.record();
+            let policy = record.policy.clone().with(policy)?;
+            if policy.is_managed && !record.policy.is_managed {
+                service.installed(Some(record.postgres.into()))?;
+            }
+            let mut restarts = false;
+            if !parameters.is_empty() || hba.is_some() || ident.is_some() {
+                require_running(&record)?;
+                let (writer, _demand) = database.await_writer().await?;
+                let alteration = Alteration::Settings {
+                    parameters,
+                    hba,
+                    ident,
+                };
+                let pending = service
+                    .parts
+                    .processes
+                    .alter(record.volume, writer, alteration)
+                    .await?;
+                restarts = !pending.is_empty() && !defer_restart && policy.is_managed;
+            }
+            let is_managed = policy.is_managed;
+            service.update(&database, |record| record.policy = policy).await?;
+            if restarts {
+                database.planner.lock().restart();
+                database.await_writer().await?;
+            } else if !is_managed {
+                database.await_stop().await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    pub async fn start(&self, name: &DatabaseName) -> Result<api::Database, Problem> {
+        self.operate(name, |service, database| async move {
+            service
+                .update(&database, |record| record.stage = Stage::Ready)
+                .await?;
+            if database.record().policy.is_managed {
+                database.await_writer().await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    pub async fn stop(&self, name: &DatabaseName) -> Result<api::Database, Problem> {
+        self.operate(name, |service, database| async move {
+            service
+                .update(&database, |record| record.stage = Stage::Stopped)
+                .await?;
+            database.await_stop().await
+        })
+        .await
+    }
+
+    pub async fn failover(&self, name: &DatabaseName, request: Failover) -> Result<api::Database, Problem> {
+        self.operate(name, |service, database| async move {
+            let (volumes, to) = (&service.parts.volumes, request.to.as_deref());
+            if database.record().policy.is_managed {
+                return service.fail_over_computes(&database, to).await;
+            }
+            let servers = volumes.servers(database.volume).await?;
+            if servers
+                .iter()
+                .any(|server| !server.is_replica() && Some(server.name.as_str()) == to)
+            {
+                return Ok(());
+            }
+            let successor = successor(&servers, to).ok_or_else(|| no_successor(&servers, None))?;
+            volumes.failover(database.volume, successor.compute).await
+        })
+        .await
+    }
+
+    async fn fail_over_computes(&self, database: &Database, to: Option<&str>) -> Result<(), Problem> {
+        let record = database.record();
+        require_running(&record)?;
+        if let Some(to) = to {
+            let status = database.status.borrow();
+            match status
+                .computes
+                .iter()
+                .find(|(slot, _)| compute_name(&record, **slot) == to)
+            {
+                Some((_, report)) if report.phase == Phase::Writer => return Ok(()),
+                Some((_, report)) if !report.is_draining => {}
+                _ => return Err(conflict(&record, &format!("has no replica {to:?}"))),
+            }
+        }
+        let (_writer, _replica) = (database.await_writer().await?, database.replica_demand.add());
+        let earlier_problem = database.status.borrow().replica_problem.clone();
+        let find = |status: &Status| {
+            let replicas = status
+                .computes
+                .values()
+                .filter(|report| report.phase == Phase::Replica && !report.is_draining);
+            let mut servers = database.listed_servers();
+            servers.retain(|server| {
+                replicas
+                    .clone()
+                    .any(|report| report.compute == Some(server.compute))
+            });
+            let found = successor(&servers, to).map(|server| server.compute);
+            let has_failed = status.replica_problem.is_some() && status.replica_problem != earlier_problem;
+            (found.is_some() || has_failed).then_some(found)
+        };
+        let successor = database.wait(OPERATION_TIMEOUT, find).await.flatten();
+        let successor = successor.ok_or_else(|| {
+            no_successor(
+                &database.listed_servers(),
+                database.status.borrow().replica_problem.clone(),
+            )
+        })?;
+        self.parts.volumes.failover(database.volume, successor).await?;
+        let find =
+            |status: &Status| (status.computes[&status.writer?].compute == Some(successor)).then_some(());
+        database
+            .wait(OPERATION_TIMEOUT, find)
+            .await
+            .ok_or_else(|| database.no_writer())
+    }
+
+    pub async fn reset_password(&self, name: &DatabaseName) -> Result<Access, Problem> {
+        self.in_turn(name, |service, name| async move {
+            let database = service.find(&name).await?;
+            let record = database.record();
+            require_running(&record)?;
+            service
+                .set_password(&database, record.password_generation + 1)
+                .await?;
+            Ok(service.access_of(&database.record()))
+        })
+        .await
+    }
+
+    /// Runs an operation on a complete database, and describes the result.
+    async fn operate<F>(
+        &self,
+        name: &DatabaseName,
+        operation: impl FnOnce(Service, Arc<Database>) -> F + Send + 'static,
+    ) -> Result<api::Database, Problem>
+    where
+        F: Future<Output = Result<(), Problem>> + Send,
+    {
+        self.in_turn(name, |service, name| async move {
+            let database = service.find(&name).await?;
+            require_complete(&database.record())?;
+            operation(service.clone(), Arc::clone(&database)).await?;
+            // After this round, the computes have the new policy.
+            database.wait(OPERATION_TIMEOUT, |_| Some(())).await;
+            service.show(&name).await
+        })
+        .await
+    }
+}

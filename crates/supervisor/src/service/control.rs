@@ -1,0 +1,245 @@
+//! The task of one database: collect reports, decide, carry the commands out. While the database sleeps, so does the task.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use agent::messages::{Phase, Report, Spec};
+use api::Problem;
+use client::lease_clock;
+use tokio::time::{sleep, timeout};
+use types::ComputeId;
+
+use super::Parts;
+use super::database::{Database, Status, compute_name};
+use crate::decide::{Command, Lease, Situation, Slot};
+use crate::record::{Record, Stage};
+
+/// How often to decide while somebody waits for a start or a stop, and otherwise.
+const URGENT_INTERVAL: Duration = Duration::from_millis(10);
+const INTERVAL: Duration = Duration::from_millis(250);
+/// How often to ask the nodes for the servers of a database that is awake.
+const SERVERS_INTERVAL: Duration = Duration::from_secs(1);
+/// The default of `pg_quorum.failover_priority`.
+const SUCCESSOR_PRIORITY: u32 = 100;
+
+struct Control<'a> {
+    parts: &'a Parts,
+    database: &'a Database,
+    machine_cores: f64,
+    /// The description that each compute has received last.
+    specs: BTreeMap<Slot, Spec>,
+    /// The nodes list a writer for a moment after its end.
+    last_writer: Option<ComputeId>,
+    /// The last command and its outcome, so that repetitions are not logged.
+    logged: Option<(Command, Result<(), Problem>)>,
+}
+
+/// Runs until the database is retired.
+pub(super) async fn run(parts: Arc<Parts>, database: Arc<Database>) {
+    let control = Control {
+        parts: &parts,
+        database: &database,
+        machine_cores: std::thread::available_parallelism().map_or(1, usize::from) as f64,
+        specs: BTreeMap::new(),
+        last_writer: None,
+        logged: None,
+    };
+    tokio::select! {
+        () = control.run() => {}
+        () = follow_servers(&parts, &database) => {}
+        () = database.retired.notified() => database.meter.lock().remove(),
+    }
+}
+
+/// Asks nothing about a sleeping database, so that its segments can close.
+async fn follow_servers(parts: &Parts, database: &Database) {
+    let mut status = database.status.subscribe();
+    while status.wait_for(|status| status.is_awake).await.is_ok() {
+        sleep(SERVERS_INTERVAL).await;
+        let is_awake = || database.status.borrow().is_awake;
+        let servers = if is_awake() {
+            Some(parts.volumes.servers(database.volume).await)
+        } else {
+            None
+        };
+        *database.servers.lock() = servers.filter(|_| is_awake());
+    }
+}
+
+impl Control<'_> {
+    async fn run(mut self) {
+        loop {
+            let pause = self.round().await;
+            let _ = timeout(pause, self.database.changed.notified()).await;
+        }
+    }
+
+    /// Returns the time until the next round.
+    async fn round(&mut self) -> Duration {
+        let database = self.database;
+        let round = database.rounds.fetch_add(1, SeqCst) + 1;
+        let computes = self.parts.processes.reports(database.volume).await;
+        // In this order, because a creation ends its demand after it has changed the record.
+        let (is_wanted, record) = (database.writer_demand.exists(), database.record());
+        let situation = Situation {
+            now: lease_clock(),
+            policy: &record.policy,
+            may_run: record.policy.is_managed
+                && (record.stage == Stage::Ready || (record.stage == Stage::Creating && is_wanted)),
+            is_wanted,
+            needs_replica: database.replica_demand.exists(),
+            computes: &computes,
+            lease: self.lease(&computes),
+            machine_cores: self.machine_cores,
+        };
+        let (commands, status) = self.decide(&situation, round);
+        let mut pause = match status.is_awake {
+            false if computes.is_empty() => Duration::MAX,
+            true if !is_wanted || status.writer.is_some() || status.problem.is_some() => INTERVAL,
+            _ => URGENT_INTERVAL,
+        };
+        database
+            .meter
+            .lock()
+            .record(situation.now, &status, &database.listed_servers());
+        self.configure(&record, &computes).await;
+        database.status.send_replace(status);
+        for command in commands {
+            let outcome = self.execute(&record, command).await;
+            match (command, &outcome) {
+                (Command::Start(slot, _), Err(problem)) => {
+                    database
+                        .planner
+                        .lock()
+                        .note_failure(lease_clock(), slot, problem.to_string())
+                }
+                (Command::Remove(slot), Ok(())) => {
+                    pause = Duration::ZERO;
+                    if let Some(problem) = &computes[&slot].problem {
+                        tracing::warn!(compute = %compute_name(&record, slot), ?problem, "ended");
+                    }
+                }
+                _ => {}
+            }
+            self.log(&record, command, outcome);
+        }
+        pause
+    }
+
+    fn decide(&self, situation: &Situation<'_>, round: u64) -> (Vec<Command>, Status) {
+        let mut planner = self.database.planner.lock();
+        let commands = planner.decide(situation);
+        let (writer, (failures, failure)) = (planner.ready_writer(), planner.writer_failures());
+        let problem = match &*self.database.servers.lock() {
+            Some(Err(problem)) => Some(problem.to_string()),
+            _ if writer.is_some() => None,
+            _ if situation.lease == Lease::Foreign => {
+                Some("a server that the supervisor does not run holds the volume".to_owned())
+            }
+            _ => situation
+                .computes
+                .values()
+                .find_map(|report| report.problem.as_deref())
+                .or(failure)
+                .map(str::to_owned),
+        };
+        let status = Status {
+            round,
+            is_awake: planner.is_awake(),
+            computes: situation.computes.clone(),
+            writer,
+            sleeps_in: planner.sleeps_in(situation),
+            failures,
+            problem,
+            replica_problem: planner.replica_failure().map(str::to_owned),
+        };
+        (commands, status)
+    }
+
+    fn lease(&mut self, computes: &BTreeMap<Slot, Report>) -> Lease {
+        if let Some(writer) = computes.values().find(|report| report.phase == Phase::Writer) {
+            self.last_writer = writer.compute;
+        }
+        let Some(Ok(servers)) = &*self.database.servers.lock() else {
+            return Lease::Unknown;
+        };
+        let Some(writer) = servers
+            .iter()
+            .filter(|server| !server.is_replica())
+            .max_by_key(|server| server.epoch)
+        else {
+            return Lease::Free;
+        };
+        let is_it = |report: &Report| {
+            report
+                .compute
+                .map_or(report.port == Some(writer.port), |own| own == writer.compute)
+        };
+        match computes.iter().find(|(_, report)| is_it(report)) {
+            Some((slot, _)) => Lease::Own(*slot),
+            None if self.last_writer == Some(writer.compute) => Lease::Unknown,
+            None => Lease::Foreign,
+        }
+    }
+
+    fn spec(&self, record: &Record, slot: Slot) -> Result<Spec, Problem> {
+        let may_succeed = self.database.planner.lock().may_succeed(slot);
+        Ok(Spec {
+            volume: record.volume,
+            name: compute_name(record, slot),
+            postgres: record.postgres,
+            may_initialize: record.stage == Stage::Creating && record.origin.is_none(),
+            superuser: record.superuser.clone(),
+            failover_priority: if may_succeed { SUCCESSOR_PRIORITY } else { 0 },
+            policy: record.policy.clone(),
+            credentials: self
+                .parts
+                .keys
+                .credentials(record.volume)
+                .map_err(Problem::unavailable)?,
+        })
+    }
+
+    /// Passes on changes of policy, priority and credentials. After a failure, the next round tries again.
+    async fn configure(&mut self, record: &Record, computes: &BTreeMap<Slot, Report>) {
+        self.specs.retain(|slot, _| computes.contains_key(slot));
+        for (slot, report) in computes {
+            if !matches!(report.phase, Phase::Stopping | Phase::Ended)
+                && let Ok(spec) = self.spec(record, *slot)
+                && self.specs.get(slot) != Some(&spec)
+                && self.parts.processes.configure(*slot, &spec).await.is_ok()
+            {
+                self.specs.insert(*slot, spec);
+            }
+        }
+    }
+
+    async fn execute(&mut self, record: &Record, command: Command) -> Result<(), Problem> {
+        let (processes, volume) = (&self.parts.processes, record.volume);
+        match command {
+            Command::Start(slot, role) => {
+                let spec = self.spec(record, slot)?;
+                processes.start(slot, &spec, role).await?;
+                self.specs.insert(slot, spec);
+                Ok(())
+            }
+            Command::Order(slot, order) => processes.order(volume, slot, order).await,
+            Command::Kill(slot) => processes.kill(volume, slot).await,
+            Command::Remove(slot) => processes.remove(volume, slot).await,
+        }
+    }
+
+    fn log(&mut self, record: &Record, command: Command, outcome: Result<(), Problem>) {
+        let entry = (command, outcome);
+        match &entry.1 {
+            _ if self.logged.as_ref() == Some(&entry) => {}
+            Ok(()) => tracing::info!(database = %record.name, "{command:?}"),
+            Err(problem) => {
+                tracing::warn!(database = %record.name, problem = ?problem.message, "{command:?} failed")
+            }
+        }
+        self.logged = Some(entry);
+    }
+}

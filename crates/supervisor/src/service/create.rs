@@ -1,0 +1,259 @@
+//! The operations that add and delete databases.
+
+use std::sync::Arc;
+
+use agent::messages::{APP, Alteration};
+use api::{Access, Adopt, Branch, Create, DatabaseName, Origin, Policy, PolicyChange, Problem};
+use types::{PgMajor, VolumeId};
+
+use super::Service;
+use super::change::require_complete;
+use super::database::Database;
+use super::meter::now_ms;
+use crate::decide::Slot;
+use crate::record::{Record, Stage};
+
+const DEFAULT_SUPERUSER: &str = "postgres";
+
+fn new_record(name: DatabaseName, postgres: PgMajor, policy: Policy) -> Record {
+    Record {
+        volume: VolumeId::random(),
+        name,
+        stage: Stage::Creating,
+        postgres,
+        created_at_ms: now_ms(),
+        origin: None,
+        policy,
+        superuser: DEFAULT_SUPERUSER.to_owned(),
+        password_generation: 1,
+    }
+}
+
+fn managed_policy(base: Policy, change: &PolicyChange) -> Result<Policy, Problem> {
+    if change.is_managed == Some(false) {
+        return Err(Problem::invalid("a new database is always managed"));
+    }
+    Policy {
+        is_managed: true,
+        ..base
+    }
+    .with(change.clone())
+}
+
+impl Service {
+    pub async fn create(&self, request: Create) -> Result<Access, Problem> {
+        let policy = managed_policy(Policy::default(), &request.policy)?;
+        let postgres = self.installed(request.postgres)?;
+        self.in_turn(&request.name, move |service, name| async move {
+            let is_same = |record: &Record| {
+                record.origin.is_none()
+                    && record.password_generation > 0
+                    && (request.postgres.is_none() || record.postgres == postgres)
+            };
+            let database = match service.repeated(&name, request.policy, is_same)? {
+                Some(database) => database,
+                None => service.insert(
+                    service
+                        .parts
+                        .volumes
+                        .create(new_record(name, postgres, policy))
+                        .await?,
+                ),
+            };
+            service.finish_creation(&database).await
+        })
+        .await
+    }
+
+    pub async fn branch(&self, name: &DatabaseName, request: Branch) -> Result<Access, Problem> {
+        let original = self.find(name).await?.record();
+        require_complete(&original)?;
+        let policy = managed_policy(original.policy, &request.policy)?;
+        let record = Record {
+            origin: Some(Origin {
+                name: original.name,
+                volume: original.volume.0,
+                time: request.time.clone(),
+            }),
+            superuser: original.superuser,
+            ..new_record(
+                request.name.clone(),
+                self.installed(Some(original.postgres.into()))?,
+                policy,
+            )
+        };
+        self.in_turn(&request.name, move |service, name| async move {
+            let database =
+                match service.repeated(&name, request.policy, |existing| existing.origin == record.origin)? {
+                    Some(database) => database,
+                    None => service.insert(
+                        service
+                            .parts
+                            .volumes
+                            .branch(record, original.volume, request.time)
+                            .await?,
+                    ),
+                };
+            service.finish_creation(&database).await
+        })
+        .await
+    }
+
+    pub async fn adopt(&self, request: Adopt) -> Result<Access, Problem> {
+        let mut policy = Policy::default().with(request.policy.clone())?;
+        let superuser = request
+            .superuser
+            .clone()
+            .unwrap_or_else(|| DEFAULT_SUPERUSER.to_owned());
+        if !(1..64).contains(&superuser.len()) || superuser.contains(char::is_control) {
+            return Err(Problem::invalid(
+                "invalid superuser: expected 1 to 63 bytes without control characters",
+            ));
+        }
+        self.in_turn(&request.name, move |service, name| async move {
+            // Two names must not adopt one volume.
+            let _turn = service.adoptions.lock().await;
+            let volumes = &service.parts.volumes;
+            let (volume, postgres) = volumes
+                .find(request.volume.as_deref().unwrap_or(name.as_str()))
+                .await?;
+            if let Some(database) =
+                service.repeated(&name, request.policy.clone(), |record| record.volume == volume)?
+            {
+                // A repetition corrects a wrong superuser.
+                if request.superuser.is_some() {
+                    service
+                        .update(&database, |record| record.superuser = superuser)
+                        .await?;
+                }
+                return Ok(service.access_of(&database.record()));
+            }
+            if let Some(other) = service.all().iter().find(|database| database.volume == volume) {
+                return Err(Problem::conflict(format!(
+                    "volume {volume} is already the database {}",
+                    other.record().name
+                )));
+            }
+            if request.policy.is_managed.is_none() {
+                policy.is_managed = volumes
+                    .servers(volume)
+                    .await?
+                    .iter()
+                    .all(|server| server.is_replica());
+            }
+            if policy.is_managed {
+                service.installed(Some(postgres.into()))?;
+            }
+            let record = Record {
+                volume,
+                stage: Stage::Ready,
+                superuser,
+                password_generation: 0,
+                ..new_record(name, postgres, policy)
+            };
+            volumes.save(&record).await?;
+            tracing::info!(database = %record.name, %volume, "adopted");
+            Ok(service.access_of(&service.insert(record).record()))
+        })
+        .await
+    }
+
+    pub async fn delete(&self, name: &DatabaseName) -> Result<(), Problem> {
+        self.in_turn(name, |service, name| async move {
+            let database = service.find(&name).await?;
+            if database.record().stage != Stage::Deleting {
+                service.refuse_foreign_writer(&database).await?;
+                service
+                    .update(&database, |record| record.stage = Stage::Deleting)
+                    .await?;
+            }
+            service.retire(&database).await
+        })
+        .await
+    }
+
+    /// A deletion that has begun would otherwise strike at that server's next restart.
+    async fn refuse_foreign_writer(&self, database: &Database) -> Result<(), Problem> {
+        let record = database.record();
+        if record.stage == Stage::Creating {
+            return Ok(());
+        }
+        let is_own_name = |name: &str| {
+            name.rsplit_once('-')
+                .is_some_and(|(base, slot)| base == record.name.as_str() && slot.parse::<Slot>().is_ok())
+        };
+        let servers = self.parts.volumes.servers(database.volume).await?;
+        match servers
+            .iter()
+            .find(|server| !(server.is_replica() || (record.policy.is_managed && is_own_name(&server.name))))
+        {
+            Some(server) => Err(Problem::conflict(format!(
+                "the server {:?} writes to this database: stop it first",
+                server.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns this major version if computes of it can start, or the default one.
+    pub(super) fn installed(&self, wanted: Option<u32>) -> Result<PgMajor, Problem> {
+        let majors = self.parts.processes.majors();
+        let found = majors
+            .iter()
+            .find(|major| wanted.is_none_or(|wanted| wanted == u32::from(**major)));
+        found.copied().ok_or_else(|| {
+            let installed = Vec::from_iter(majors.iter().map(ToString::to_string)).join(", ");
+            Problem::conflict(format!(
+                "the supervisor lacks this version of PostgreSQL with the extension; it has: {installed}"
+            ))
+        })
+    }
+
+    /// Returns the database that an equal request has begun or made.
+    fn repeated(
+        &self,
+        name: &DatabaseName,
+        policy: PolicyChange,
+        is_same: impl Fn(&Record) -> bool,
+    ) -> Result<Option<Arc<Database>>, Problem> {
+        let Some(database) = self.get(name) else {
+            return Ok(None);
+        };
+        let record = database.record();
+        let obstacle = match record.stage {
+            Stage::Deleting => "is being deleted",
+            Stage::Stopped => "exists, and is stopped",
+            _ if !is_same(&record) => "exists, and has another origin or version",
+            _ if record.policy.clone().with(policy)? != record.policy => "exists, and has another policy",
+            Stage::Creating | Stage::Ready => return Ok(Some(database)),
+        };
+        Err(Problem::conflict(format!("database {name} {obstacle}")))
+    }
+
+    async fn finish_creation(&self, database: &Database) -> Result<Access, Problem> {
+        let record = database.record();
+        if record.stage == Stage::Creating {
+            self.set_password(database, record.password_generation).await?;
+            tracing::info!(database = %record.name, volume = %record.volume, "created");
+        }
+        Ok(self.access_of(&database.record()))
+    }
+
+    /// Makes the URI with this generation of the password work. The record follows the role, so a repetition sets the same one.
+    pub(super) async fn set_password(&self, database: &Database, generation: u64) -> Result<(), Problem> {
+        let (writer, _demand) = database.await_writer().await?;
+        let alteration = Alteration::Password {
+            role: APP.to_owned(),
+            password: self.parts.keys.password(database.volume, generation),
+            create: true,
+        };
+        self.parts
+            .processes
+            .alter(database.volume, writer, alteration)
+            .await?;
+        self.update(database, |record| {
+            (record.stage, record.password_generation) = (Stage::Ready, generation)
+        })
+        .await
+    }
+}

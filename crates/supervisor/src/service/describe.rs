@@ -1,0 +1,236 @@
+//! The operations that change nothing. None of them wakes a database.
+
+use std::collections::BTreeSet;
+
+use agent::messages::Phase;
+use api::{
+    Access, AwakeReason, Compute, ComputeState, CopyState, DatabaseName, Diagnosis, Finding, FindingStatus,
+    Logs, Problem, READER_SUFFIX, Sample, State, Storage, Usage,
+};
+use quorum::succession::{ServerReport, ServerState};
+
+use super::Service;
+use super::change::require_complete;
+use super::database::{Database, Status, compute_name};
+use crate::record::{Record, Stage};
+
+impl Service {
+    pub async fn list(&self) -> Result<Vec<api::Database>, Problem> {
+        self.load().await?;
+        Ok(self
+            .all()
+            .iter()
+            .map(|database| self.describe(database))
+            .collect())
+    }
+
+    pub async fn show(&self, name: &DatabaseName) -> Result<api::Database, Problem> {
+        let database = self.find(name).await?;
+        let mut described = self.describe(&database);
+        if described.state == State::Unmanaged {
+            match self.unmanaged_computes(&database).await {
+                Ok(computes) => described.computes = computes,
+                Err(problem) => described.warnings.push(problem.message),
+            }
+        }
+        Ok(described)
+    }
+
+    pub async fn access(&self, name: &DatabaseName) -> Result<Access, Problem> {
+        let record = self.find(name).await?.record();
+        require_complete(&record).map(|()| self.access_of(&record))
+    }
+
+    pub async fn logs(&self, name: &DatabaseName, lines: usize) -> Result<Logs, Problem> {
+        let lines = self
+            .parts
+            .processes
+            .logs(self.find(name).await?.volume, lines)
+            .await?;
+        Ok(Logs { lines })
+    }
+
+    pub async fn samples(&self, name: &DatabaseName) -> Result<Vec<Sample>, Problem> {
+        Ok(self.find(name).await?.meter.lock().samples.clone().into())
+    }
+
+    pub async fn storage(&self, name: &DatabaseName) -> Result<Storage, Problem> {
+        self.parts.volumes.storage(self.find(name).await?.volume).await
+    }
+
+    /// Adds the databases that cannot start to the findings about the volumes.
+    pub async fn doctor(&self) -> Result<Diagnosis, Problem> {
+        let mut diagnosis = self.parts.volumes.doctor().await?;
+        for database in self.all().iter().map(|database| self.describe(database)) {
+            diagnosis.findings.extend(database.problem.map(|message| Finding {
+                check: "computes".to_owned(),
+                status: FindingStatus::Problem,
+                volume: Some(database.volume),
+                volume_name: Some(database.name.to_string()),
+                message,
+                remedy: Some(format!("see `quorumctl database logs {}`", database.name)),
+            }));
+        }
+        Ok(diagnosis)
+    }
+
+    pub(super) fn access_of(&self, record: &Record) -> Access {
+        let (keys, gateway) = (&self.parts.keys, &self.parts.gateway);
+        let password = (record.password_generation > 0)
+            .then(|| keys.password(record.volume, record.password_generation));
+        Access {
+            name: record.name.clone(),
+            volume: record.volume.0,
+            uri: gateway.uri(record, "", password.as_deref()),
+            reader_uri: gateway.uri(record, READER_SUFFIX, password.as_deref()),
+            gateway_key: (!record.policy.is_managed).then(|| keys.gateway_key(record.volume)),
+        }
+    }
+
+    fn describe(&self, database: &Database) -> api::Database {
+        let record = database.record();
+        let status = database.status.borrow().clone();
+        let reports = || status.computes.values();
+        let mut warnings = BTreeSet::from_iter(reports().flat_map(|report| report.warnings.clone()));
+        warnings.extend(
+            status
+                .replica_problem
+                .iter()
+                .map(|problem| format!("a replica has failed: {problem}")),
+        );
+        if record.policy.is_managed {
+            warnings.extend(self.parts.processes.warnings());
+        }
+        if status.is_awake
+            && let Err(error) = self.parts.keys.credentials(record.volume)
+        {
+            warnings.insert(format!("cannot renew the credentials: {error:#}"));
+        }
+        let usage = database.meter.lock().usage();
+        api::Database {
+            volume: record.volume.0,
+            state: state(&record, &status),
+            postgres: record.postgres.into(),
+            created_at_ms: record.created_at_ms,
+            uri: self.parts.gateway.uri(&record, "", None),
+            reader_uri: self.parts.gateway.uri(&record, READER_SUFFIX, None),
+            computes: computes(database, &record, &status),
+            awake_reasons: awake_reasons(&status),
+            problem: status.problem.clone().filter(|_| status.is_awake),
+            warnings: Vec::from_iter(warnings),
+            pending_restart: status
+                .writer
+                .map(|slot| status.computes[&slot].pending_restart.clone())
+                .unwrap_or_default(),
+            usage: Usage {
+                storage_bytes: self.parts.volumes.stored_bytes(record.volume),
+                ..usage
+            },
+            name: record.name,
+            origin: record.origin,
+            policy: record.policy,
+        }
+    }
+
+    async fn unmanaged_computes(&self, database: &Database) -> Result<Vec<Compute>, Problem> {
+        // Such a volume has no server, and asking would open its segments.
+        if self
+            .parts
+            .volumes
+            .storage(database.volume)
+            .await?
+            .copies
+            .iter()
+            .any(|copy| copy.state == CopyState::Closed)
+        {
+            return Ok(Vec::new());
+        }
+        let describe = |server: ServerReport| Compute {
+            state: match server.state {
+                ServerState::Writer => ComputeState::Writer,
+                ServerState::Starting => ComputeState::Starting,
+                ServerState::Streaming | ServerState::Waiting | ServerState::Paused => ComputeState::Replica,
+            },
+            pid: None,
+            port: Some(server.port),
+            connections: 0,
+            cpu_cores: 0.0,
+            memory_bytes: 0,
+            lag_ms: server.is_replica().then(|| server.lag_ms()),
+            name: server.name,
+        };
+        Ok(self
+            .parts
+            .volumes
+            .servers(database.volume)
+            .await?
+            .into_iter()
+            .map(describe)
+            .collect())
+    }
+}
+
+fn state(record: &Record, status: &Status) -> State {
+    let is_leaving = !status.computes.is_empty()
+        && status
+            .computes
+            .values()
+            .all(|report| matches!(report.phase, Phase::Stopping | Phase::Ended));
+    match record.stage {
+        Stage::Creating => State::Creating,
+        Stage::Deleting => State::Deleting,
+        Stage::Stopped => State::Stopped,
+        Stage::Ready if !record.policy.is_managed => State::Unmanaged,
+        Stage::Ready if !status.is_awake => State::Sleeping,
+        Stage::Ready if status.problem.is_some() => State::Failing,
+        Stage::Ready if status.writer.is_some() || is_leaving => State::Awake,
+        Stage::Ready => State::Starting,
+    }
+}
+
+fn computes(database: &Database, record: &Record, status: &Status) -> Vec<Compute> {
+    let (servers, meter) = (database.listed_servers(), database.meter.lock());
+    let computes = status.computes.iter().map(|(slot, report)| Compute {
+        name: compute_name(record, *slot),
+        state: match report.phase {
+            Phase::Writer if status.writer.is_none_or(|writer| writer == *slot) => ComputeState::Writer,
+            Phase::Starting | Phase::Writer => ComputeState::Starting,
+            Phase::Replica if report.is_draining => ComputeState::Draining,
+            Phase::Replica => ComputeState::Replica,
+            Phase::Stopping | Phase::Ended => ComputeState::Stopping,
+        },
+        pid: report.pid,
+        port: report.port,
+        connections: report.connections,
+        cpu_cores: meter.cpu_cores.get(slot).copied().unwrap_or_default(),
+        memory_bytes: report.memory_bytes,
+        lag_ms: servers
+            .iter()
+            .find(|server| server.is_replica() && Some(server.compute) == report.compute)
+            .map(ServerReport::lag_ms),
+    });
+    computes.collect()
+}
+
+fn awake_reasons(status: &Status) -> Vec<AwakeReason> {
+    let mut reasons = Vec::from_iter(
+        status
+            .computes
+            .values()
+            .flat_map(|report| report.awake_reasons.clone()),
+    );
+    let reason = |kind: &str, detail: String| AwakeReason {
+        kind: kind.to_owned(),
+        detail,
+    };
+    match status.sleeps_in {
+        _ if status.writer.is_none() => {}
+        None => reasons.push(reason("policy", "the policy never lets it sleep".to_owned())),
+        Some(left) if reasons.is_empty() => reasons.push(reason(
+            "recent_use",
+            format!("it was used recently, and sleeps in {} s", left.as_secs()),
+        )),
+        Some(_) => {}
+    }
+    reasons
+}

@@ -1,0 +1,17 @@
+//! The operations of the API, and a task for each database that carries out the decisions of [`crate::decide`].
+//!
+//! Operations on one name run one after the other, each in a task of its own, so a client that goes away interrupts none. The
+//! record's stage tells a repetition where an operation was when the supervisor died.
+
+mod change;
+mod control;
+mod create;
+mod database;
+mod describe;
+mod endpoint;
+mod gateways;
+mod meter;
+mod registry;
+
+pub use endpoint::Endpoint;
+pub use registry::{Parts, Service};

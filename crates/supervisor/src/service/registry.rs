@@ -1,0 +1,231 @@
+//! The databases by name.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use api::{DatabaseName, Problem};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::database::Database;
+use super::{Endpoint, control};
+use crate::keys::Keys;
+use crate::processes::Processes;
+use crate::record::{Record, Stage};
+use crate::volumes::Volumes;
+
+/// How often to compare the databases with the nodes' volumes.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+
+type Turn = tokio::sync::Mutex<()>;
+
+/// Everything that a [`Service`] acts on.
+pub struct Parts {
+    pub keys: Arc<Keys>,
+    pub volumes: Volumes,
+    pub processes: Processes,
+    pub usage_dir: PathBuf,
+    pub gateway: Endpoint,
+    pub compute_host: String,
+}
+
+#[derive(Default)]
+pub(super) struct Registry {
+    pub databases: BTreeMap<DatabaseName, Arc<Database>>,
+    /// False until a list of databases has come from the nodes or from the disk.
+    is_loaded: bool,
+}
+
+#[derive(Clone)]
+pub struct Service {
+    pub(super) parts: Arc<Parts>,
+    /// Also notifies when a record changes.
+    pub(super) registry: watch::Sender<Registry>,
+    pub(super) adoptions: Arc<Turn>,
+    turns: Arc<Mutex<BTreeMap<DatabaseName, Weak<Turn>>>>,
+}
+
+impl Service {
+    /// Starts the tasks of all databases, and those that find and heal volumes.
+    pub fn run(parts: Parts) -> Service {
+        let service = Service {
+            parts: Arc::new(parts),
+            registry: watch::Sender::default(),
+            adoptions: Arc::default(),
+            turns: Arc::default(),
+        };
+        service.follow_volumes();
+        service
+            .registry
+            .send_modify(|registry| registry.is_loaded = !registry.databases.is_empty());
+        tokio::spawn(service.parts.volumes.clone().keep_healing());
+        tokio::spawn(service.clone().keep_discovering());
+        service
+    }
+
+    /// Fails while nothing is known, because an empty list would be a lie that gateways store.
+    pub(super) async fn load(&self) -> Result<(), Problem> {
+        if self.registry.borrow().is_loaded {
+            return Ok(());
+        }
+        self.discover().await
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Database>> {
+        self.registry.borrow().databases.values().cloned().collect()
+    }
+
+    pub(super) fn get(&self, name: &DatabaseName) -> Option<Arc<Database>> {
+        self.registry.borrow().databases.get(name).cloned()
+    }
+
+    pub(super) async fn find(&self, name: &DatabaseName) -> Result<Arc<Database>, Problem> {
+        self.load().await?;
+        self.get(name)
+            .ok_or_else(|| Problem::not_found(format!("there is no database {name}")))
+    }
+
+    pub(super) fn insert(&self, record: Record) -> Arc<Database> {
+        let name = record.name.clone();
+        let database = Arc::new(Database::new(record, &self.parts.usage_dir));
+        tokio::spawn(control::run(Arc::clone(&self.parts), Arc::clone(&database)));
+        self.registry
+            .send_modify(|registry| drop(registry.databases.insert(name, Arc::clone(&database))));
+        database
+    }
+
+    /// Changes the record in the volume, and then acts on it.
+    pub(super) async fn update(
+        &self,
+        database: &Database,
+        change: impl FnOnce(&mut Record),
+    ) -> Result<(), Problem> {
+        let mut record = database.record();
+        change(&mut record);
+        // Also if nothing changes: an earlier save may have failed, and still have reached a node.
+        self.parts.volumes.save(&record).await?;
+        self.publish(database, record);
+        Ok(())
+    }
+
+    fn publish(&self, database: &Database, record: Record) {
+        self.registry.send_modify(|_| database.set_record(record));
+    }
+
+    fn turn(&self, name: &DatabaseName) -> Arc<Turn> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(name).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(name.clone(), Arc::downgrade(&turn));
+        turn
+    }
+
+    /// Runs an operation after the earlier ones on this name. Once begun, it runs to its end.
+    pub(super) async fn in_turn<T, F>(
+        &self,
+        name: &DatabaseName,
+        operation: impl FnOnce(Service, DatabaseName) -> F,
+    ) -> Result<T, Problem>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Problem>> + Send + 'static,
+    {
+        self.load().await?;
+        let turn = self.turn(name).lock_owned().await;
+        let operation = operation(self.clone(), name.clone());
+        let task = tokio::spawn(async move {
+            let _turn = turn;
+            operation.await
+        });
+        task.await.map_err(Problem::unavailable)?
+    }
+
+    async fn keep_discovering(self) {
+        let mut has_failed = false;
+        loop {
+            let outcome = self.discover().await;
+            if let (Err(problem), false) = (&outcome, has_failed) {
+                tracing::warn!(%problem, "cannot list the volumes");
+            }
+            has_failed = outcome.is_err();
+            tokio::time::sleep(DISCOVERY_INTERVAL).await;
+        }
+    }
+
+    async fn discover(&self) -> Result<(), Problem> {
+        self.parts.volumes.discover().await?;
+        self.follow_volumes();
+        self.registry
+            .send_if_modified(|registry| !std::mem::replace(&mut registry.is_loaded, true));
+        Ok(())
+    }
+
+    /// Adds the databases that the volumes have, and finishes deletions. Names with a running operation wait for the next time.
+    fn follow_volumes(&self) {
+        let cached = || {
+            BTreeMap::from_iter(
+                self.parts
+                    .volumes
+                    .cached()
+                    .into_iter()
+                    .map(|record| (record.volume, record)),
+            )
+        };
+        let records = cached();
+        for record in records.values().filter(|record| self.get(&record.name).is_none()) {
+            if let Ok(_turn) = self.turn(&record.name).try_lock_owned()
+                && self.get(&record.name).is_none()
+                && let Some(record) = cached().remove(&record.volume)
+            {
+                self.insert(record);
+            }
+        }
+        for database in self.all() {
+            let record = database.record();
+            let is_over = |records: &BTreeMap<_, _>| {
+                record.stage == Stage::Deleting || !records.contains_key(&record.volume)
+            };
+            if is_over(&records)
+                && let Ok(turn) = self.turn(&record.name).try_lock_owned()
+                && is_over(&cached())
+                && self
+                    .get(&record.name)
+                    .is_some_and(|current| Arc::ptr_eq(&current, &database))
+            {
+                let service = self.clone();
+                tokio::spawn(async move {
+                    let _turn = turn;
+                    if let Err(problem) = service.retire(&database).await {
+                        tracing::warn!(database = %record.name, %problem, "cannot finish the deletion");
+                    }
+                });
+            }
+        }
+    }
+
+    /// Stops a database and forgets it. Its volume is deleted only if the record says so.
+    pub(super) async fn retire(&self, database: &Database) -> Result<(), Problem> {
+        let record = database.record();
+        if record.stage != Stage::Deleting {
+            self.publish(
+                database,
+                Record {
+                    stage: Stage::Stopped,
+                    ..record.clone()
+                },
+            );
+        }
+        database.await_stop().await?;
+        self.parts.processes.forget(record.volume).await?;
+        if record.stage == Stage::Deleting {
+            self.parts.volumes.delete(record.volume).await?;
+        }
+        self.registry
+            .send_modify(|registry| drop(registry.databases.remove(&record.name)));
+        database.retired.notify_one();
+        tracing::info!(database = %record.name, volume = %record.volume, "deleted");
+        Ok(())
+    }
+}

@@ -1,0 +1,154 @@
+//! Puts a supervisor together, and runs it until a signal arrives.
+
+use std::fs::{self, File, TryLockError};
+use std::io::Write;
+use std::path::{Path, PathBuf, absolute};
+use std::process::Command;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail, ensure};
+use client::ClientConfig;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::command_line::Flags;
+use crate::http;
+use crate::keys::{self, Keys};
+use crate::processes::{self, Processes};
+use crate::service::{Parts, Service};
+use crate::volumes::{self, Volumes};
+
+pub async fn run(flags: Flags) -> Result<()> {
+    let (listen, tls) = (flags.listen, flags.tls_cert.clone().zip(flags.tls_key.clone()));
+    ensure!(
+        tls.is_some() || listen.ip().is_loopback(),
+        "--listen {listen} would send tokens and passwords in the clear: add --tls-cert and --tls-key"
+    );
+    fs::create_dir_all(&flags.data_dir)
+        .with_context(|| format!("cannot create {}", flags.data_dir.display()))?;
+    let _lock = lock(&flags.data_dir)?;
+    let parts = assemble(flags)?;
+    let listener = TcpListener::bind(listen)
+        .await
+        .with_context(|| format!("cannot listen on {listen}"))?;
+    let options = http::Options {
+        admin_token: parts.keys.admin_token_file(),
+        gateway_token: parts.keys.gateway_token_file(),
+        tls,
+    };
+    for warning in parts.processes.warnings() {
+        tracing::warn!("{warning}");
+    }
+    tracing::info!(%listen, admin_token_file = %options.admin_token.display(), "serving the API and the console");
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        result = http::serve(listener, Service::run(parts), options) => result,
+        _ = terminate.recv() => Ok(()),
+        _ = tokio::signal::ctrl_c() => Ok(()),
+    }
+}
+
+pub async fn stop_computes(data_dir: &Path) -> Result<()> {
+    let _lock = lock(data_dir)?;
+    processes::stop_all(&absolute(data_dir)?).await
+}
+
+fn lock(data_dir: &Path) -> Result<File> {
+    let path = data_dir.join("LOCK");
+    let file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            bail!("a supervisor is running in {}: stop it first", data_dir.display())
+        }
+        Err(TryLockError::Error(error)) => {
+            Err(error).with_context(|| format!("cannot lock {}", path.display()))
+        }
+    }
+}
+
+fn assemble(flags: Flags) -> Result<Parts> {
+    let optional = |path: Option<PathBuf>| path.map(absolute).transpose();
+    let (data_dir, authority) = (absolute(flags.data_dir)?, optional(flags.authority)?);
+    let keys = Arc::new(Keys::open(keys::Options {
+        directory: optional(flags.keys)?
+            .or_else(|| Some(authority.as_ref()?.join("supervisor")))
+            .unwrap_or_else(|| data_dir.join("keys")),
+        data_dir: data_dir.clone(),
+        authority: authority.clone(),
+        nodes: ClientConfig::parse(&flags.nodes.unwrap_or_default())
+            .context("--nodes")?
+            .nodes,
+        gateway_host: flags.gateway.host.clone(),
+        token_lifetime: flags.token_lifetime,
+    })?);
+    if let Some(user) = &flags.gateway_user {
+        share_token(&keys.gateway_token_file(), &data_dir, user).context("--gateway-user")?;
+    }
+    let mut secrets = vec![keys.admin_token_file(), keys.gateway_token_file()];
+    secrets.extend(
+        authority
+            .iter()
+            .flat_map(|dir| [dir.join("ca.key"), dir.join("token.key")]),
+    );
+    let quorumctl = sibling("quorumctl")?;
+    let volumes = volumes::Options {
+        data_dir: data_dir.clone(),
+        quorumctl: quorumctl.clone(),
+        replace_after: flags.replace_after.0,
+        archive_credentials: optional(flags.archive_credentials)?,
+        archive_key: optional(flags.archive_key)?,
+    };
+    let processes = processes::Options {
+        data_dir: data_dir.clone(),
+        agent: sibling("quorum-agent")?,
+        quorumctl,
+        user: flags.compute_user,
+        host: flags.compute_host.clone(),
+        ports: flags.compute_ports,
+        installations: flags
+            .postgres
+            .into_iter()
+            .map(absolute)
+            .collect::<Result<_, _>>()?,
+        cgroup: optional(flags.cgroup)?,
+        cache_budget: flags.cache_budget.0,
+        max_computes: flags.max_computes.get(),
+        secrets,
+    };
+    let usage_dir = data_dir.join("usage");
+    fs::create_dir_all(&usage_dir).with_context(|| format!("cannot create {}", usage_dir.display()))?;
+    Ok(Parts {
+        volumes: Volumes::new(Arc::clone(&keys), volumes)?,
+        processes: Processes::new(processes)?,
+        keys,
+        usage_dir,
+        gateway: flags.gateway,
+        compute_host: flags.compute_host,
+    })
+}
+
+fn sibling(program: &str) -> Result<PathBuf> {
+    let path = std::env::current_exe()?.with_file_name(program);
+    ensure!(
+        path.exists(),
+        "cannot find {}: install it beside quorum-supervisor",
+        path.display()
+    );
+    Ok(path)
+}
+
+/// Copies the gateways' token to a file that only `user` can read.
+fn share_token(token: &Path, data_dir: &Path, user: &str) -> Result<()> {
+    let id = Command::new("id").args(["-u", "--", user]).output()?.stdout;
+    let uid = String::from_utf8(id)?
+        .trim()
+        .parse()
+        .ok()
+        .with_context(|| format!("there is no account {user}"))?;
+    let mut copy = tempfile::NamedTempFile::new_in(data_dir)?;
+    copy.write_all(&fs::read(token)?)?;
+    std::os::unix::fs::fchown(&copy, Some(uid), None)?;
+    copy.persist(data_dir.join("gateway.token"))?;
+    Ok(())
+}
