@@ -21,8 +21,6 @@ const URGENT_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How often to ask the nodes for the servers of a database that is awake.
 const SERVERS_INTERVAL: Duration = Duration::from_secs(1);
-/// The default of `pg_quorum.failover_priority`.
-const SUCCESSOR_PRIORITY: u32 = 100;
 
 struct Control<'a> {
     parts: &'a Parts,
@@ -192,7 +190,7 @@ impl Control<'_> {
             postgres: record.postgres,
             may_initialize: record.stage == Stage::Creating && record.origin.is_none(),
             superuser: record.superuser.clone(),
-            failover_priority: if may_succeed { SUCCESSOR_PRIORITY } else { 0 },
+            failover_priority: may_succeed.into(),
             policy: record.policy.clone(),
             credentials: self
                 .parts
