@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::Write;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 use std::sync::Arc;
@@ -41,10 +42,20 @@ pub async fn run(flags: Flags) -> Result<()> {
     }
     tracing::info!(%listen, admin_token_file = %options.admin_token.display(), "serving the API and the console");
     let mut terminate = signal(SignalKind::terminate())?;
+    notify_systemd();
     tokio::select! {
         result = http::serve(listener, Service::run(parts), options) => result,
         _ = terminate.recv() => Ok(()),
         _ = tokio::signal::ctrl_c() => Ok(()),
+    }
+}
+
+/// Reports readiness as `sd_notify(3)` does, if systemd has asked for it.
+fn notify_systemd() {
+    if let Some(path) = std::env::var_os("NOTIFY_SOCKET")
+        && let Err(error) = UnixDatagram::unbound().and_then(|socket| socket.send_to(b"READY=1", path))
+    {
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
