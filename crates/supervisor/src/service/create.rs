@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use agent::messages::{APP, Alteration};
-use api::{Access, Adopt, Branch, Create, DatabaseName, Origin, Policy, PolicyChange, Problem};
+use api::{Access, Adopt, Branch, Create, DatabaseName, Origin, Policy, PolicyChange, Problem, ProblemKind};
 use types::{PgMajor, VolumeId};
 
 use super::Service;
@@ -40,10 +40,24 @@ fn managed_policy(base: Policy, change: &PolicyChange) -> Result<Policy, Problem
     .with(change.clone())
 }
 
+/// Returns a branch's original and its time, however that is spelled.
+fn fork_point(record: &Record) -> Option<impl PartialEq> {
+    let origin = record.origin.as_ref()?;
+    let now_micros = jiff::Timestamp::now().as_microsecond();
+    Some((
+        origin.volume,
+        origin
+            .time
+            .as_ref()
+            .map(|time| input::parse_time(time, now_micros)),
+    ))
+}
+
 impl Service {
     pub async fn create(&self, request: Create) -> Result<Access, Problem> {
         let policy = managed_policy(Policy::default(), &request.policy)?;
         let postgres = self.installed(request.postgres)?;
+        self.load().await?;
         self.in_turn(&request.name, move |service, name| async move {
             let is_same = |record: &Record| {
                 record.origin.is_none()
@@ -83,17 +97,18 @@ impl Service {
             )
         };
         self.in_turn(&request.name, move |service, name| async move {
-            let database =
-                match service.repeated(&name, request.policy, |existing| existing.origin == record.origin)? {
-                    Some(database) => database,
-                    None => service.insert(
-                        service
-                            .parts
-                            .volumes
-                            .branch(record, original.volume, request.time)
-                            .await?,
-                    ),
-                };
+            let database = match service.repeated(&name, request.policy, |existing| {
+                fork_point(existing) == fork_point(&record)
+            })? {
+                Some(database) => database,
+                None => service.insert(
+                    service
+                        .parts
+                        .volumes
+                        .branch(record, original.volume, request.time)
+                        .await?,
+                ),
+            };
             service.finish_creation(&database).await
         })
         .await
@@ -111,6 +126,11 @@ impl Service {
             ));
         }
         self.in_turn(&request.name, move |service, name| async move {
+            // After a loss of the keys, adoptions are the way out of that conflict.
+            match service.load().await {
+                Err(problem) if problem.kind != ProblemKind::Conflict => return Err(problem),
+                _ => {}
+            }
             // Two names must not adopt one volume.
             let _turn = service.adoptions.lock().await;
             let volumes = &service.parts.volumes;

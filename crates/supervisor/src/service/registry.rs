@@ -132,7 +132,6 @@ impl Service {
         T: Send + 'static,
         F: Future<Output = Result<T, Problem>> + Send + 'static,
     {
-        self.load().await?;
         let turn = self.turn(name).lock_owned().await;
         let operation = operation(self.clone(), name.clone());
         let task = tokio::spawn(async move {

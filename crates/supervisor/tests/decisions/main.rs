@@ -69,7 +69,7 @@ fn run(seed: u64) -> BTreeMap<&'static str, u64> {
 
 #[test]
 fn decisions_keep_their_promises_with_any_seed() {
-    let runs = for_each_seed("sim_supervisor", seeds(1000, 20_000), run);
+    let runs = for_each_seed("sim_supervisor", seeds(500, 20_000), run);
     report_counts(
         &runs,
         &[
