@@ -1,1 +1,15 @@
-//! The HTTP API and the console.
+//! The HTTP API and the console. This module checks and translates requests; the service carries them out.
+//!
+//! Invariant: without a token, a client gets only the console's files and the API's description. There are no cookies and no
+//! CORS headers, so a page of another origin can neither use an administrator's sign-in nor read an answer.
+
+mod connections;
+mod console;
+mod databases;
+mod extract;
+mod failure;
+mod gateways;
+mod router;
+mod tokens;
+
+pub use connections::{Options, serve};

@@ -1,0 +1,170 @@
+//! The administrator's routes. The comments on the handlers are their descriptions in OpenAPI.
+
+use api::{
+    Access, Adopt, Branch, Change, Create, Database, Diagnosis, Failover, Logs, Problem, Sample, Storage,
+};
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::http::{StatusCode, Uri};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::{Name, Object};
+use super::failure::{Answer, Failure};
+use crate::service::Service;
+
+pub fn router() -> OpenApiRouter<Service> {
+    OpenApiRouter::default()
+        .routes(routes!(list, create))
+        .routes(routes!(show, change, delete))
+        .routes(routes!(adopt))
+        .routes(routes!(branch))
+        .routes(routes!(start))
+        .routes(routes!(stop))
+        .routes(routes!(failover))
+        .routes(routes!(reset_password))
+        .routes(routes!(access))
+        .routes(routes!(logs))
+        .routes(routes!(samples))
+        .routes(routes!(storage))
+        .routes(routes!(doctor))
+}
+
+/// List the databases.
+#[utoipa::path(get, path = "/v1/databases",
+    responses((status = OK, body = Vec<Database>), Failure))]
+async fn list(State(service): State<Service>) -> Answer<Vec<Database>> {
+    Ok(Json(service.list().await?))
+}
+
+/// Create a database.
+#[utoipa::path(post, path = "/v1/databases", request_body = Create,
+    responses((status = OK, body = Access), Failure))]
+async fn create(State(service): State<Service>, Object(body): Object<Create>) -> Answer<Access> {
+    Ok(Json(service.create(body).await?))
+}
+
+/// Make an existing volume a database.
+#[utoipa::path(post, path = "/v1/adoptions", request_body = Adopt,
+    responses((status = OK, body = Access), Failure))]
+async fn adopt(State(service): State<Service>, Object(body): Object<Adopt>) -> Answer<Access> {
+    Ok(Json(service.adopt(body).await?))
+}
+
+/// Show a database.
+#[utoipa::path(get, path = "/v1/databases/{name}", params(Name),
+    responses((status = OK, body = Database), Failure))]
+async fn show(State(service): State<Service>, Name(name): Name) -> Answer<Database> {
+    Ok(Json(service.show(&name).await?))
+}
+
+/// Change a database's policy, parameters or access rules.
+#[utoipa::path(patch, path = "/v1/databases/{name}", params(Name), request_body = Change,
+    responses((status = OK, body = Database), Failure))]
+async fn change(
+    State(service): State<Service>,
+    Name(name): Name,
+    Object(body): Object<Change>,
+) -> Answer<Database> {
+    Ok(Json(service.change(&name, body).await?))
+}
+
+/// Copy a database as it is now, or as it was at a time.
+#[utoipa::path(post, path = "/v1/databases/{name}/branches", params(Name), request_body = Branch,
+    responses((status = OK, body = Access), Failure))]
+async fn branch(
+    State(service): State<Service>,
+    Name(name): Name,
+    Object(body): Object<Branch>,
+) -> Answer<Access> {
+    Ok(Json(service.branch(&name, body).await?))
+}
+
+/// Start a stopped database, or wake a sleeping one.
+#[utoipa::path(post, path = "/v1/databases/{name}/start", params(Name),
+    responses((status = OK, body = Database), Failure))]
+async fn start(State(service): State<Service>, Name(name): Name) -> Answer<Database> {
+    Ok(Json(service.start(&name).await?))
+}
+
+/// End a database's sessions, and refuse connections until it is started.
+#[utoipa::path(post, path = "/v1/databases/{name}/stop", params(Name),
+    responses((status = OK, body = Database), Failure))]
+async fn stop(State(service): State<Service>, Name(name): Name) -> Answer<Database> {
+    Ok(Json(service.stop(&name).await?))
+}
+
+/// Make another compute the writer.
+#[utoipa::path(post, path = "/v1/databases/{name}/failover", params(Name), request_body = Failover,
+    responses((status = OK, body = Database), Failure))]
+async fn failover(
+    State(service): State<Service>,
+    Name(name): Name,
+    Object(body): Object<Failover>,
+) -> Answer<Database> {
+    Ok(Json(service.failover(&name, body).await?))
+}
+
+/// Replace the password of a database's URI.
+#[utoipa::path(post, path = "/v1/databases/{name}/password", params(Name),
+    responses((status = OK, body = Access), Failure))]
+async fn reset_password(State(service): State<Service>, Name(name): Name) -> Answer<Access> {
+    Ok(Json(service.reset_password(&name).await?))
+}
+
+/// Show a database's URIs with the password.
+#[utoipa::path(get, path = "/v1/databases/{name}/access", params(Name),
+    responses((status = OK, body = Access), Failure))]
+async fn access(State(service): State<Service>, Name(name): Name) -> Answer<Access> {
+    Ok(Json(service.access(&name).await?))
+}
+
+/// Show a database's recent load, the oldest sample first.
+#[utoipa::path(get, path = "/v1/databases/{name}/samples", params(Name),
+    responses((status = OK, body = Vec<Sample>), Failure))]
+async fn samples(State(service): State<Service>, Name(name): Name) -> Answer<Vec<Sample>> {
+    Ok(Json(service.samples(&name).await?))
+}
+
+/// Show the copies of a database's volume.
+#[utoipa::path(get, path = "/v1/databases/{name}/storage", params(Name),
+    responses((status = OK, body = Storage), Failure))]
+async fn storage(State(service): State<Service>, Name(name): Name) -> Answer<Storage> {
+    Ok(Json(service.storage(&name).await?))
+}
+
+/// Check whether the databases would survive a failure now.
+#[utoipa::path(get, path = "/v1/doctor",
+    responses((status = OK, body = Diagnosis), Failure))]
+async fn doctor(State(service): State<Service>) -> Answer<Diagnosis> {
+    Ok(Json(service.doctor().await?))
+}
+
+/// Delete a database and its data. Its branches stay.
+#[utoipa::path(delete, path = "/v1/databases/{name}", params(Name),
+    responses((status = NO_CONTENT), Failure))]
+async fn delete(State(service): State<Service>, Name(name): Name) -> Result<StatusCode, Failure> {
+    service.delete(&name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct LogsQuery {
+    #[param(minimum = 1, maximum = 10000, default = 100)]
+    lines: Option<u32>,
+}
+
+/// Show the last lines of the logs of a database's computes.
+#[utoipa::path(get, path = "/v1/databases/{name}/logs", params(Name, LogsQuery),
+    responses((status = OK, body = Logs), Failure))]
+async fn logs(State(service): State<Service>, Name(name): Name, uri: Uri) -> Answer<Logs> {
+    let query = Query::<LogsQuery>::try_from_uri(&uri);
+    let Ok(lines @ 1..=Logs::MAX_LINES) = query.map(|query| query.lines.unwrap_or(Logs::DEFAULT_LINES))
+    else {
+        return Err(Problem::invalid(format!("invalid lines: expected 1 to {}", Logs::MAX_LINES)).into());
+    };
+    Ok(Json(service.logs(&name, lines as usize).await?))
+}

@@ -1,0 +1,89 @@
+//! Reads the parts of a request. Unlike axum's extractors, these fail with a `Problem`, which quotes no value.
+
+use std::time::Duration;
+
+use api::{DatabaseName, Problem};
+use axum::Json;
+use axum::body::{Bytes, HttpBody};
+use axum::extract::{FromRequest, FromRequestParts, Path, Request};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use serde::de::DeserializeOwned;
+use utoipa::IntoParams;
+
+use super::failure::Failure;
+
+pub const MAX_BODY_BYTES: usize = 1 << 20;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_REASON_CHARACTERS: usize = 400;
+
+#[derive(IntoParams)]
+#[into_params(names("name"), parameter_in = Path)]
+pub struct Name(pub DatabaseName);
+
+impl<S: Send + Sync> FromRequestParts<S> for Name {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Name, Failure> {
+        let path = Path::<String>::from_request_parts(parts, state).await;
+        let Path(text) = path.map_err(|_| Problem::invalid("invalid database name: expected UTF-8"))?;
+        Ok(Name(DatabaseName::try_from(text).map_err(Problem::invalid)?))
+    }
+}
+
+/// A JSON object, whatever the content type says. An empty body counts as `{}`.
+pub struct Object<T>(pub T);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Object<T> {
+    type Rejection = Failure;
+
+    async fn from_request(request: Request, _: &S) -> Result<Object<T>, Failure> {
+        let body = read_body(request).await?;
+        let text: &[u8] = match body
+            .strip_prefix("\u{feff}".as_bytes())
+            .unwrap_or(&body)
+            .trim_ascii()
+        {
+            [] => b"{}",
+            text @ [b'{', ..] => text,
+            _ => return Err(Problem::invalid("invalid body: expected a JSON object").into()),
+        };
+        match Json::from_bytes(text) {
+            Ok(Json(value)) => Ok(Object(value)),
+            Err(error) => {
+                Err(Problem::invalid(format!("invalid body: {}", reason(&error.body_text()))).into())
+            }
+        }
+    }
+}
+
+async fn read_body(request: Request) -> Result<Bytes, Failure> {
+    let too_large = || {
+        let message = format!("invalid body: expected at most {MAX_BODY_BYTES} bytes");
+        Failure(StatusCode::PAYLOAD_TOO_LARGE, Problem::invalid(message))
+    };
+    if request.body().size_hint().lower() > MAX_BODY_BYTES as u64 {
+        return Err(too_large());
+    }
+    match tokio::time::timeout(BODY_TIMEOUT, Bytes::from_request(request, &())).await {
+        Ok(Ok(body)) => Ok(body),
+        Ok(Err(error)) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => Err(too_large()),
+        Ok(Err(_)) => Err(Problem::invalid("invalid body: it is incomplete").into()),
+        Err(_) => {
+            let message = format!("invalid body: expected all of it within {BODY_TIMEOUT:?}");
+            Err(Failure(StatusCode::REQUEST_TIMEOUT, Problem::invalid(message)))
+        }
+    }
+}
+
+/// Returns serde's message without axum's preface, and without the string that it quotes, which may be a secret.
+fn reason(message: &str) -> String {
+    let mut reason = message
+        .split_once(": ")
+        .map_or(message, |(_, reason)| reason)
+        .to_owned();
+    if let (Some(first), Some(last)) = (reason.find(" \""), reason.rfind('"')) {
+        reason.replace_range(first..=last, "");
+    }
+    reason.chars().take(MAX_REASON_CHARACTERS).collect()
+}

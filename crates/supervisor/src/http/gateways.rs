@@ -1,0 +1,45 @@
+//! The routes for gateways. The comments on the handlers are their descriptions in OpenAPI.
+
+use api::{Problem, Routes, Woken};
+use axum::Json;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Query, State};
+use axum::http::Uri;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use uuid::Uuid;
+
+use super::failure::{Answer, Failure};
+use crate::service::Service;
+
+pub fn router() -> OpenApiRouter<Service> {
+    OpenApiRouter::default()
+        .routes(routes!(list_routes))
+        .routes(routes!(wake))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct RoutesQuery {
+    /// Wait up to 25 seconds while the routes have this version.
+    known: Option<String>,
+}
+
+/// List the routes to all databases.
+#[utoipa::path(get, path = "/v1/gateway/routes", params(RoutesQuery),
+    security(("gateway" = [])), responses((status = OK, body = Routes), Failure))]
+async fn list_routes(State(service): State<Service>, uri: Uri) -> Answer<Routes> {
+    let Query(RoutesQuery { known }) =
+        Query::try_from_uri(&uri).map_err(|_| Problem::invalid("invalid query: expected known=VERSION"))?;
+    Ok(Json(service.routes(known).await?))
+}
+
+/// Wake a database, and wait for its writer.
+#[utoipa::path(post, path = "/v1/gateway/wake/{volume}", params(("volume" = Uuid, Path)),
+    security(("gateway" = [])), responses((status = OK, body = Woken), Failure))]
+async fn wake(State(service): State<Service>, volume: Result<Path<Uuid>, PathRejection>) -> Answer<Woken> {
+    let Path(volume) = volume.map_err(|_| Problem::invalid("invalid volume: expected a UUID"))?;
+    Ok(Json(service.wake(volume).await?))
+}

@@ -1,0 +1,90 @@
+//! Joins the routes, puts each group behind its token, and describes them.
+
+use anyhow::Result;
+use api::Problem;
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::DefaultBodyLimit;
+use axum::http::StatusCode;
+use axum::http::header::{CONNECTION, CONTENT_TYPE};
+use axum::middleware::{from_fn_with_state, map_response};
+use axum::response::Response;
+use axum::routing::get;
+use utoipa::OpenApi;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+
+use super::extract::MAX_BODY_BYTES;
+use super::failure::Failure;
+use super::tokens::{self, Tokens};
+use super::{console, databases, gateways};
+use crate::service::Service;
+
+/// The headers of every response. The console runs only its own script, which cannot turn a string into markup.
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
+    ),
+    ("cache-control", "no-store"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "no-referrer"),
+    ("x-content-type-options", "nosniff"),
+];
+
+#[derive(OpenApi)]
+#[openapi(
+    info(title = "pg_quorum", description = "Creates, shows and changes the databases of a supervisor."),
+    components(schemas(Problem)),
+    security(("admin" = []))
+)]
+struct Description;
+
+pub fn router(service: Service, tokens: Tokens) -> Result<Router> {
+    let (admin, admin_paths) = databases::router().split_for_parts();
+    let (gateway, gateway_paths) = gateways::router().split_for_parts();
+    let mut description = Description::openapi()
+        .merge_from(admin_paths)
+        .merge_from(gateway_paths);
+    for name in ["admin", "gateway"] {
+        let scheme = Http::builder()
+            .scheme(HttpAuthScheme::Bearer)
+            .description(Some(format!("The content of {name}.token.")));
+        let components = description.components.get_or_insert_default();
+        components.add_security_scheme(name, SecurityScheme::Http(scheme.build()));
+    }
+    let description = (
+        [(CONTENT_TYPE, "application/json")],
+        Bytes::from(description.to_json()?),
+    );
+    let public = console::router()
+        .route("/v1/openapi.json", get(description))
+        .method_not_allowed_fallback(wrong_method)
+        // A connection without a token has a time limit, which must not cut a later request short.
+        .layer(map_response(async |response: Response| {
+            ([(CONNECTION, "close")], response)
+        }));
+    let guard = |routes: Router<Service>, token| -> Router {
+        routes
+            .method_not_allowed_fallback(wrong_method)
+            .layer(from_fn_with_state(token, tokens::require))
+            .with_state(service.clone())
+    };
+    Ok(public
+        .merge(guard(gateway, tokens.gateway))
+        .merge(guard(admin.fallback(wrong_path), tokens.admin))
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .layer(map_response(async |response: Response| (HEADERS, response))))
+}
+
+async fn wrong_path() -> Failure {
+    Problem::not_found("unknown path: see /v1/openapi.json").into()
+}
+
+async fn wrong_method() -> Failure {
+    Failure(
+        StatusCode::METHOD_NOT_ALLOWED,
+        Problem::invalid("invalid method for this path: see /v1/openapi.json"),
+    )
+}
