@@ -15,8 +15,9 @@ use crate::report;
 
 /// The build's other packages. Bindings are generated from PostgreSQL's headers with libclang, and the server's source
 /// package, which has its regression tests, is unpacked with `dpkg-source`. Tests make network partitions with `ip`,
-/// and disks that fail with `mkfs.ext4` and `mount`. They run below `tini`, and unpack fixtures with `xz`.
-const BUILD_PACKAGES: [&str; 10] = [
+/// and disks that fail with `mkfs.ext4` and `mount`. They run below `tini`, unpack fixtures with `xz`, and make
+/// certificates with `openssl`.
+const BUILD_PACKAGES: [&str; 11] = [
     "build-essential",
     "clang",
     "dpkg-dev",
@@ -24,6 +25,7 @@ const BUILD_PACKAGES: [&str; 10] = [
     "iproute2",
     "libclang-dev",
     "mount",
+    "openssl",
     "pkg-config",
     "tini",
     "xz-utils",
