@@ -104,6 +104,7 @@ impl Supervisor {
         if self.compute_account.is_caller() {
             return Ok(());
         }
+        self.account.create_dir(&self.layout.nodes())?;
         change_mode(&self.layout.nodes(), |mode| mode & !0o007)?;
         for directory in [&self.layout.root, &self.binaries.ours] {
             change_mode(directory, |mode| mode | 0o001)?;
