@@ -270,6 +270,10 @@ impl<'a> Observer<'a> {
         }
         self.set_warnings("settings", warnings);
         let pending = pending_restart(&self.session, &state, &spec.policy).await?;
+        if pending.is_empty() {
+            // The parameters with which the start has failed have been corrected.
+            self.set_warnings("start", Vec::new());
+        }
         self.status.update(|report| report.pending_restart = pending);
         if !clients.is_replica {
             roles::ensure_replication_role(&self.session, &spec.credentials.replication_password).await?;

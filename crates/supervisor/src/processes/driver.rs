@@ -281,6 +281,7 @@ fn check(options: &Options, account: &Account) -> anyhow::Result<()> {
         account.passes("-x", &options.data_dir)?,
         "the computes' account {name} cannot reach {directory}: choose a data directory whose parents it may enter"
     );
+    account.check_cannot_read(&options.secrets)?;
     ensure!(
         account.is_shared()
             || !options
@@ -290,7 +291,7 @@ fn check(options: &Options, account: &Account) -> anyhow::Result<()> {
                 .any(|path| account.owns(path)),
         "the computes' account {name} owns {directory} or one of its parents, and could replace the supervisor's files"
     );
-    account.check_cannot_read(&options.secrets)
+    Ok(())
 }
 
 impl Machine {
