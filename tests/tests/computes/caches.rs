@@ -99,7 +99,7 @@ mod long {
             &format!("host=127.0.0.1 port={} user=app", by_hand.port),
             "CREATE TABLE t AS SELECT 1 AS n",
         );
-        by_hand.stop(deployment::StopMode::Fast).unwrap();
+        by_hand.stop(deployment::ShutdownMode::Fast).unwrap();
         service.run(&["start", NAME]);
         assert_eq!(
             service.psql(&access.uri, "UPDATE t SET n = n + 1 RETURNING n"),

@@ -131,7 +131,7 @@ fn a_former_replica_knows_what_awaits_a_restart(service: &Service, uri: &str) {
     set(
         service,
         &[
-            "--defer-restart",
+            "--no-restart",
             "--memory",
             "512MB:2GB",
             "max_files_per_process=500",
@@ -212,7 +212,11 @@ mod long {
             service.cluster.server.port
         );
         service.psql(&by_hand, "DROP DATABASE postgres");
-        service.cluster.server.stop(deployment::StopMode::Fast).unwrap();
+        service
+            .cluster
+            .server
+            .stop(deployment::ShutdownMode::Fast)
+            .unwrap();
         let access: Access = service.database(&["adopt", NAME, "--replicas", "1", "--managed", "true"]);
         let uri = format!("{}&user=postgres.{NAME}&dbname=template1", access.uri);
         wait_for_answer(

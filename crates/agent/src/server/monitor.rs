@@ -154,6 +154,7 @@ impl<'a> Observer<'a> {
             settings_saved_at: None,
             warnings: BTreeMap::from([("start", start_warnings.to_vec())]),
         };
+        observer.session.await_lease().await;
         observer.observe().await?;
         observer.restore_admission().await?;
         Ok(observer)
@@ -270,10 +271,6 @@ impl<'a> Observer<'a> {
         }
         self.set_warnings("settings", warnings);
         let pending = pending_restart(&self.session, &state, &spec.policy).await?;
-        if pending.is_empty() {
-            // The parameters with which the start has failed have been corrected.
-            self.set_warnings("start", Vec::new());
-        }
         self.status.update(|report| report.pending_restart = pending);
         if !clients.is_replica {
             roles::ensure_replication_role(&self.session, &spec.credentials.replication_password).await?;
@@ -315,7 +312,12 @@ impl<'a> Observer<'a> {
                 ensure!(!clients.is_replica, "the compute is no longer the writer");
                 self.status.expect_answer_within(ALTER_TIMEOUT);
                 self.alter(alteration).await?;
-                self.check_settings(&clients).await
+                self.check_settings(&clients).await?;
+                if self.status.report().pending_restart.is_empty() {
+                    // The parameters with which the start has failed have been corrected.
+                    self.set_warnings("start", Vec::new());
+                }
+                Ok(())
             }
         }
     }

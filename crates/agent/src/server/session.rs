@@ -137,6 +137,14 @@ impl Session {
         self.first(sql).await?.context("the server has returned no row")
     }
 
+    /// Waits up to a second until the nodes have confirmed a new writer's lease. Until then, it refuses the gateway's clients.
+    pub async fn await_lease(&self) {
+        // A writer without a quorum is still the writer.
+        let _ = self
+            .execute("SET LOCAL pg_quorum.stale_reads_timeout = '1h'; SELECT")
+            .await;
+    }
+
     /// Reads no page and takes no lock.
     pub async fn clients(&self) -> Result<Clients> {
         Ok(serde_json::from_str(
