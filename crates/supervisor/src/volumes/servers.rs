@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::Problem;
-use client::ServerList;
+use client::{LocatedVolume, ServerList};
 use parking_lot::Mutex;
 use quorum::succession::ServerReport;
 use types::{ComputeId, VolumeId};
@@ -50,6 +50,16 @@ impl Volumes {
             lists.lock().remove(&volume);
         }
         servers.map_err(Problem::unavailable)
+    }
+
+    /// Whether a writer may be running. Unlike [`Volumes::servers`], this opens no segment and needs no quorum of the members.
+    ///
+    /// # Errors
+    /// `unavailable` unless most nodes answer.
+    pub async fn is_leased(&self, volume: VolumeId) -> Result<bool, Problem> {
+        let survey = self.survey(Duration::ZERO).await?;
+        survey.check_answered()?;
+        Ok(survey.located.get(&volume).is_some_and(LocatedVolume::is_leased))
     }
 
     /// Returns when the replica `to` has become the writer.
