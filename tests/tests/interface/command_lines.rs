@@ -16,7 +16,7 @@ pub fn list(build: &Build, listing: &mut Listing) {
 }
 
 /// Lists a command, such as `quorumctl volume`, and its subcommands.
-fn list_command(program: &Path, command: &str, listing: &mut Listing) {
+pub fn list_command(program: &Path, command: &str, listing: &mut Listing) {
     listing.add(format!("command {command}"));
     // The short help has all possible values on one line.
     let help = capture(Command::new(program).args(command.split(' ').skip(1)).arg("-h")).unwrap();

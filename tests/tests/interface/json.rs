@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use pg_quorum_tests::cluster::Cluster;
 use serde_json::Value;
 
+use super::databases;
 use super::listing::Listing;
 
 /// The first two print no JSON. The others need a second major version of PostgreSQL, a loss, or the archive of a deleted volume.
@@ -79,6 +80,7 @@ fn assert_every_command_is_run(listing: &Listing) {
     let groups = commands().filter_map(|command| Some(command.rsplit_once(' ')?.0));
     let known: BTreeSet<&str> = groups
         .chain(RUNS.map(|(command, _)| command))
+        .chain(databases::RUNS.map(|(command, _)| command))
         .chain(NOT_RUN)
         .collect();
     for command in commands() {
@@ -103,7 +105,7 @@ pub fn list(cluster: &Cluster, title: &str, arguments: &[&str], listing: &mut Li
     list_value(&format!("json {title} $"), &value, listing);
 }
 
-fn list_value(path: &str, value: &Value, listing: &mut Listing) {
+pub fn list_value(path: &str, value: &Value, listing: &mut Listing) {
     match value {
         Value::Null => listing.add(path.to_owned()),
         Value::Bool(_) => listing.add(format!("{path}: boolean")),

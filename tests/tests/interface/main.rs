@@ -9,6 +9,7 @@
 mod build;
 mod catalogs;
 mod command_lines;
+mod databases;
 mod json;
 mod listing;
 mod metrics;

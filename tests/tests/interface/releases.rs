@@ -11,7 +11,7 @@ use pg_quorum_tests::{replica, sql, wait_for};
 
 use super::build::{Build, entries};
 use super::listing::Listing;
-use super::{catalogs, command_lines, json, metrics, wire};
+use super::{catalogs, command_lines, databases, json, metrics, wire};
 
 /// The only release that has lost anything: `withdrawn.txt` has the lines that the next one no longer offered.
 const FIRST: Release = Release::FIRST;
@@ -24,14 +24,24 @@ pub fn first_script() -> PathBuf {
 #[test]
 fn everything_that_a_release_offered_is_still_there() {
     let checkout = std::env::var_os("PG_QUORUM_TEST_INTERFACE_OF").map(PathBuf::from);
-    let today = list(&checkout.map_or_else(Build::current, Build::of_checkout));
-    if let Some(path) = std::env::var_os("PG_QUORUM_TEST_WRITE_INTERFACE") {
+    let record = std::env::var_os("PG_QUORUM_TEST_WRITE_INTERFACE");
+    let released =
+        Release::ALL.map(|release| (release, Listing::read(&release.fixtures().join("interface.txt"))));
+    let mut today = list(&checkout.clone().map_or_else(Build::current, Build::of_checkout));
+    // This takes a second cluster, so it is left out while there is nothing to compare or record.
+    let has_databases = released
+        .iter()
+        .any(|(_, listing)| listing.offers("command quorumctl database"));
+    if checkout.is_none() && (has_databases || record.is_some()) {
+        databases::list(&mut today);
+    }
+    if let Some(path) = record {
         today.write(path.as_ref());
     }
     let withdrawn = Listing::read(&FIRST.fixtures().join("withdrawn.txt"));
     let mut missing = Vec::new();
-    for release in Release::ALL {
-        for line in Listing::read(&release.fixtures().join("interface.txt")).lines() {
+    for (release, listing) in released {
+        for line in listing.lines() {
             let is_withdrawn = release == FIRST && withdrawn.offers(line);
             if !today.offers(line) && !is_withdrawn {
                 missing.push(format!("{}: {line}", release.commit));

@@ -1,9 +1,11 @@
 // A database's computes, the reasons why they run, and their usage.
 
+import { usePoll } from "../api/hooks";
 import type { Database, State } from "../api/messages";
 import { bytes, duration, number } from "../format";
 import { Badge, Card, Figures, Table } from "../ui/basics";
 
+const SERVERS_INTERVAL_MS = 3000;
 const EXPLANATIONS: Record<State, string> = {
   creating: "Being created. If that was interrupted, repeat it with the same name.",
   starting: "The writer is starting. New connections wait for it.",
@@ -18,9 +20,9 @@ const EXPLANATIONS: Record<State, string> = {
 export function Computes({ database: { computes, policy } }: { database: Database }) {
   const limits = `Up to ${number(policy.cpu.max)} CPU and ${bytes(policy.memory_bytes.max)} each`;
   return (
-    <Card title="Computes" aside={policy.is_managed && limits}>
+    <Card title="Computes" aside={limits}>
       {computes.length === 0 ? (
-        <p class="placeholder">The supervisor runs no compute for it.</p>
+        <p class="placeholder">No compute is running.</p>
       ) : (
         <Table columns={["Name", "Role", "Clients", "Cores", "Memory", "Lag"]}>
           {computes.map((compute) => (
@@ -36,6 +38,30 @@ export function Computes({ database: { computes, policy } }: { database: Databas
             </tr>
           ))}
         </Table>
+      )}
+    </Card>
+  );
+}
+
+/** Servers that are run by hand. The list of databases lacks them. */
+export function Servers({ database }: { database: Database }) {
+  const { data } = usePoll<Database>(`databases/${database.name}`, SERVERS_INTERVAL_MS);
+  return (
+    <Card title="Servers">
+      {data?.computes.length ? (
+        <Table columns={["Name", "Role", "Lag"]}>
+          {data.computes.map(({ name, state, lag_ms }, index) => (
+            <tr key={index}>
+              <td>{name}</td>
+              <td>
+                <Badge status={state} />
+              </td>
+              <td>{duration(lag_ms)}</td>
+            </tr>
+          ))}
+        </Table>
+      ) : (
+        <p class="placeholder">No server is known.</p>
       )}
     </Card>
   );

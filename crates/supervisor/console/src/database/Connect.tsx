@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { read } from "../api/client";
 import { useTask } from "../api/hooks";
 import type { Access, Database } from "../api/messages";
-import { Notice } from "../ui/basics";
+import { Choice, Notice } from "../ui/basics";
 
 const COPIED_MS = 2000;
 
@@ -29,14 +29,11 @@ export function Connect({ database }: { database: Database }) {
   return (
     <section class="card" aria-label="Connect">
       <div class="row">
-        <div class="segmented">
-          <button aria-pressed={kind === "uri"} onClick={() => setKind("uri")}>
-            Writer
-          </button>
-          <button aria-pressed={kind === "reader_uri"} onClick={() => setKind("reader_uri")}>
-            Readers
-          </button>
-        </div>
+        <Choice<keyof Access>
+          options={{ Writer: "uri", Readers: "reader_uri" }}
+          value={kind}
+          onChange={setKind}
+        />
         <code class="uri">{(revealed ?? database)[kind]}</code>
         <button onClick={() => task.run(toggle)}>{revealed ? "Hide password" : "Show password"}</button>
         <button

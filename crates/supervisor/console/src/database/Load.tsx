@@ -1,14 +1,17 @@
 // The plots of a database's load, commit latency and lag.
 
+import { useState } from "preact/hooks";
 import { usePoll } from "../api/hooks";
 import type { Database, Sample } from "../api/messages";
 import { moment } from "../format";
-import { Card, Notice } from "../ui/basics";
+import { Card, Choice, Notice } from "../ui/basics";
 import { Plot } from "../ui/Plot";
 
 const INTERVAL_MS = 2000;
 /** A longer time without a sample was a sleep, which interrupts the lines. */
 const MAX_STEP_MS = 15_000;
+/** The plots show at most this much time before the last sample. */
+const SPANS_MS = { "5 min": 300_000, "1 hour": 3_600_000, "1 day": 86_400_000 };
 
 const PLOTS: { title: string; unit: string; empty?: string; value: (sample: Sample) => number | null }[] = [
   { title: "Commits", unit: "/ s", value: (sample) => sample.commits_per_second },
@@ -21,12 +24,19 @@ const PLOTS: { title: string; unit: string; empty?: string; value: (sample: Samp
 
 export function Load({ database }: { database: Database }) {
   const { data: samples, error } = usePoll<Sample[]>(`databases/${database.name}/samples`, INTERVAL_MS);
-  const points = withGaps(samples ?? []);
+  const [span, setSpan] = useState(SPANS_MS["5 min"]);
+  const last = samples?.at(-1)?.time_ms ?? 0;
+  const points = withGaps(samples?.filter(({ time_ms }) => last - time_ms <= span) ?? []);
   const times = points.map(({ time }) => time);
-  const last = times.at(-1);
   const isLive = database.state === "awake" && !error;
+  const controls = (
+    <>
+      {!isLive && `Until ${moment(last)}`}
+      <Choice options={SPANS_MS} value={span} onChange={setSpan} />
+    </>
+  );
   return (
-    <Card title="Load" aside={last && (isLive ? "Live" : `Until ${moment(last)}`)}>
+    <Card title="Load" aside={last > 0 && controls}>
       <Notice>{!samples && error}</Notice>
       {!last && !isLive ? (
         <p class="placeholder">Plots appear while the database is awake.</p>

@@ -14,7 +14,7 @@ export function Settings({ database, open }: { database: Database; open: (dialog
   const [saved, setSaved] = useState(database.policy);
   const savePolicy = async (form: FormData) => {
     const policy = readChange(form, saved);
-    await change("PATCH", path, { policy, defer_restart: true });
+    await change("PATCH", path, { policy });
     setSaved({ ...saved, ...policy });
   };
   const setParameter = (form: FormData) =>

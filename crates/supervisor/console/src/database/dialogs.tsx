@@ -110,7 +110,7 @@ function RestoreDialog({ database: { name }, databases, onClose }: Props) {
   );
 }
 
-function FailoverDialog({ database: { name, computes }, onClose }: Props) {
+function FailoverDialog({ database: { name, computes, policy }, onClose }: Props) {
   const [replicas] = useState(computes.filter(({ state }) => state === "replica"));
   const submit = (form: FormData) =>
     change("POST", `databases/${name}/failover`, { to: text(form, "to") || null });
@@ -123,7 +123,9 @@ function FailoverDialog({ database: { name, computes }, onClose }: Props) {
       <label class="field">
         New writer
         <select name="to">
-          <option value="">{replicas.length > 0 ? "Any replica" : "A new replica"}</option>
+          <option value="">
+            {replicas.length > 0 || !policy.is_managed ? "Any replica" : "A new replica"}
+          </option>
           {replicas.map(({ name }) => (
             <option key={name}>{name}</option>
           ))}

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { change } from "../api/client";
 import { useTask } from "../api/hooks";
 import type { Database, Finding } from "../api/messages";
-import { Activity, Computes } from "../database/Activity";
+import { Activity, Computes, Servers } from "../database/Activity";
 import { Connect } from "../database/Connect";
 import { Copies } from "../database/Copies";
 import { DIALOGS, type DialogName } from "../database/dialogs";
@@ -28,7 +28,7 @@ interface Props {
 
 export function DatabasePage(props: Props) {
   const { database, databases } = props;
-  const { name, state, policy, pending_restart } = database;
+  const { name, state, pending_restart } = database;
   const [dialog, open] = useState<DialogName | null>(null);
   const starting = useTask();
   const start = () => starting.run(() => change("POST", `databases/${name}/start`));
@@ -49,11 +49,9 @@ export function DatabasePage(props: Props) {
         <fieldset class="row" aria-label="Actions" disabled={state === "creating" || state === "deleting"}>
           <button onClick={() => open("branch")}>Branch</button>
           <button onClick={() => open("restore")}>Restore</button>
-          {policy.is_managed && (
-            <button disabled={state !== "awake"} onClick={() => open("failover")}>
-              Fail over
-            </button>
-          )}
+          <button disabled={state !== "awake" && state !== "unmanaged"} onClick={() => open("failover")}>
+            Fail over
+          </button>
           {state !== "stopped" && <button onClick={() => open("stop")}>Stop</button>}
           {(state === "stopped" || state === "sleeping") && (
             <button class="primary" aria-busy={starting.isBusy} onClick={start}>
@@ -100,7 +98,7 @@ function Overview({ database, databases, findings }: Props) {
       {database.policy.is_managed && <Load database={database} />}
       <Copies database={database} />
       <div class="pair">
-        <Computes database={database} />
+        {database.policy.is_managed ? <Computes database={database} /> : <Servers database={database} />}
         <Activity database={database} />
       </div>
       {database.warnings.map((warning) => (

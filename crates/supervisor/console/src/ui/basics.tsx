@@ -118,3 +118,16 @@ export const Loading = () => (
     Loading…
   </p>
 );
+
+/** Buttons for a choice among a few values, by their labels. */
+export function Choice<T>(props: { options: Record<string, T>; value: T; onChange: (value: T) => void }) {
+  return (
+    <div class="segmented">
+      {Object.entries(props.options).map(([label, value]) => (
+        <button key={label} aria-pressed={value === props.value} onClick={() => props.onChange(value)}>
+          {label}
+        </button>
+      ))}
+    </div>
+  );
+}

@@ -1,0 +1,232 @@
+// An administrator's way through the console. Run it with `cargo xtask test console`.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
+import { browser, checkLayout, order, page, psql, step, timeZone, tokenFile, url } from "./harness.js";
+
+const token = readFileSync(tokenFile, "utf8").trim();
+const dialog = page.getByRole("dialog");
+const card = (name) => page.getByRole("region", { name, exact: true });
+const button = (name, scope = page) => scope.getByRole("button", { name, exact: true });
+const fill = (label, value) => page.getByLabel(label, { exact: true }).fill(value);
+const see = (text, scope = page) => scope.getByText(text).first().waitFor();
+const seeState = (state) => see(state, page.locator(".heading .badge"));
+const seePage = (name) => page.getByRole("heading", { name, level: 1, exact: true }).waitFor();
+const follow = (name) => page.getByRole("navigation").getByRole("link", { name }).click();
+
+async function open(name) {
+  await follow(name);
+  await seePage(name);
+}
+
+async function confirm(action) {
+  await button(action, dialog).click();
+  await dialog.waitFor({ state: "detached" });
+}
+
+async function copyUri() {
+  await button("Copy URI").click();
+  await see("Copied");
+  return page.evaluate(() => navigator.clipboard.readText());
+}
+
+let shop;
+
+await step("only the administrator's token signs in", async () => {
+  await page.goto(url);
+  await fill("Administrator's token", "wrong");
+  await page.keyboard.press("Enter");
+  await see("not the administrator's token");
+  await checkLayout("sign-in");
+  await fill("Administrator's token", ` ${token} `);
+  await page.keyboard.press("Enter");
+  await see("No databases yet");
+  await checkLayout("empty");
+  assert.deepEqual(await page.context().storageState(), { cookies: [], origins: [] });
+});
+
+await step("a page of another origin reads and changes nothing", async () => {
+  const server = createServer((_, response) => response.end("another origin")).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const other = await page.context().newPage();
+  await other.goto(`http://127.0.0.1:${server.address().port}`);
+  const outcomes = await other.evaluate(async (databases) => {
+    const post = { method: "POST", body: '{"name": "other"}', credentials: "include" };
+    const results = await Promise.allSettled([fetch(databases), fetch(databases, post)]);
+    return results.map(({ status }) => status);
+  }, `${url}/v1/databases`);
+  assert.deepEqual(outcomes, ["rejected", "rejected"]);
+  await other.close();
+  server.close();
+  await page.reload();
+  await see("No databases yet");
+});
+
+await step("the keyboard creates a database, whose copied URI works", async () => {
+  await button("New database").press("Enter");
+  await dialog.waitFor();
+  await page.keyboard.type("My Shop\n");
+  await see("invalid database name", dialog);
+  await checkLayout("create");
+  await page.keyboard.press("Control+A");
+  await page.keyboard.type("shop\n");
+  await seePage("shop");
+  shop = await copyUri();
+  psql(shop, "CREATE TABLE t AS SELECT 1 AS n");
+  assert.ok(!(await page.content()).includes(new URL(shop).password));
+  await button("Show password").click();
+  await see(shop);
+  await see("Why it is awake");
+  await see("6 of 6 copies complete");
+  assert.equal(await card("Storage").getByRole("heading", { name: "Zone" }).count(), 3);
+});
+
+await step("markup in a log line stays text", async () => {
+  const markup = '<img src="icon.svg"><b>bold</b>';
+  psql(shop, `DO $$ BEGIN RAISE WARNING '${markup}'; END $$`);
+  await follow("Logs");
+  await see(markup, card("Logs"));
+  assert.equal(await card("Logs").locator("img, b").count(), 0);
+  await checkLayout("logs");
+});
+
+await step("a restore has the data of its time, and a branch the present data", async () => {
+  const second = psql(shop, "SELECT ceil(extract(epoch FROM now()))");
+  psql(shop, `SELECT pg_sleep_until(to_timestamp(${second}.1)); UPDATE t SET n = 2`);
+  await button("Restore").click();
+  await fill("Name", "earlier");
+  await fill(
+    "Time",
+    new Date(second * 1000).toLocaleString("sv", { timeZone }).replace(" ", "T").replace(/:00$/, ""),
+  );
+  await checkLayout("restore");
+  await confirm("Restore");
+  await seePage("earlier");
+  assert.equal(psql(await copyUri(), "TABLE t"), "1");
+
+  await open("shop");
+  await button("Branch").click();
+  await page.keyboard.type("earlier\n");
+  await see("already exists", dialog);
+  await fill("Name", "staging");
+  await confirm("Create branch");
+  await seePage("staging");
+  assert.equal(psql(await copyUri(), "TABLE t"), "2");
+});
+
+await step("a new password replaces the old one", async () => {
+  const old = await copyUri();
+  await follow("Settings");
+  await button("Reset password").click();
+  await confirm("Reset password");
+  assert.equal(psql(await copyUri(), "TABLE t"), "2");
+  assert.throws(() => psql(old, "TABLE t"), /password authentication failed/);
+});
+
+await step("a database stops, starts, and sleeps while the console shows it", async () => {
+  await button("Stop").click();
+  await confirm("Stop");
+  await seeState("Stopped");
+  await button("Start").click();
+  await seeState("Awake");
+  await follow("Settings");
+  await fill("Sleep after", "2");
+  await button("Save policy").click();
+  await see("Saved.");
+  await follow("Overview");
+  await seeState("Sleeping");
+  await checkLayout("sleeping");
+  await open("Databases");
+  assert.deepEqual(await page.getByRole("table").getByRole("link").allInnerTexts(), [
+    "shop",
+    "earlier",
+    "staging",
+  ]);
+  await checkLayout("list");
+});
+
+await step("deleting asks for the name", async () => {
+  await open("earlier");
+  await follow("Settings");
+  await button("Delete database").click();
+  await page.keyboard.type("shop\n");
+  assert.ok(await button("Delete", dialog).isDisabled());
+  await dialog.getByRole("textbox").fill("earlier");
+  await confirm("Delete");
+  await seePage("Databases");
+  await page.getByRole("table").getByText("earlier").waitFor({ state: "detached" });
+});
+
+await step("settings are checked and take effect", async () => {
+  await open("shop");
+  await follow("Settings");
+  await fill("Replicas, minimum", "1");
+  await button("Save policy").click();
+  await see("invalid replicas");
+  await checkLayout("settings");
+  await fill("Replicas, maximum", "1");
+  await button("Save policy").click();
+  await see("Saved.", card("Policy"));
+  await fill("Parameter", "work_mem");
+  await fill("Value", "9MB");
+  await button("Set parameter").click();
+  await see("Saved.", card("PostgreSQL parameters"));
+  await follow("Overview");
+  await see("Replica", card("Computes"));
+  assert.equal(psql(shop, "SHOW work_mem"), "9MB");
+});
+
+await step("load, commit latency and lag are plotted", async () => {
+  psql(shop, "UPDATE t SET n = 3");
+  for (const name of ["CPU", "Commit latency", "Replica lag"]) {
+    await page.getByRole("figure", { name }).locator("canvas").waitFor();
+  }
+  await checkLayout("database");
+});
+
+await step("a planned failover makes the replica the writer", async () => {
+  const row = (hasText) => card("Computes").getByRole("row").filter({ hasText });
+  const replica = await row("Replica").getByRole("cell").first().innerText();
+  await button("Fail over").click();
+  await dialog.getByRole("combobox").selectOption(replica);
+  await confirm("Fail over");
+  await see(replica, row("Writer"));
+  assert.equal(psql(shop, "SELECT current_setting('cluster_name'), n FROM t"), `${replica}|3`);
+});
+
+await step("the console outlasts the supervisor", async () => {
+  await order("kill supervisor");
+  await see("last known state");
+  await checkLayout("no-supervisor");
+  await order("start supervisor");
+  await page.getByText("last known state").waitFor({ state: "detached" });
+});
+
+await step("a lost node is shown, and so is its replacement", async () => {
+  await order("kill node 5");
+  await open("Health");
+  await see("az3-2", card("Problems"));
+  await checkLayout("health");
+  await open("staging");
+  await see("5 of 6 copies complete");
+  await see("Unreachable", card("Storage"));
+  await order("add node az3");
+  await see("6 of 6 copies complete");
+});
+
+await step("a lost quorum is shown", async () => {
+  await open("shop");
+  for (const node of [0, 1, 2]) await order(`kill node ${node}`);
+  await see("no write quorum", card("Storage"));
+  await checkLayout("no-quorum");
+});
+
+await step("a replaced token signs the user out", async () => {
+  writeFileSync(tokenFile, "replaced");
+  await button("Sign in").waitFor();
+});
+
+await browser.close();
+process.stdin.destroy();
