@@ -12,7 +12,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, DigitallySignedStruct, NamedGroup, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, NamedGroup, RootCertStore, ServerConfig, SignatureScheme,
+    SupportedCipherSuite,
+};
 use tls::ServerCertificate;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -24,6 +27,8 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     provider
         .kx_groups
         .sort_by_key(|group| group.name() != NamedGroup::secp256r1);
+    // TLS 1.2 cannot renew its keys, so rustls closes a connection after 2^24 messages with AES-GCM. ChaCha20 has no such limit.
+    provider.cipher_suites.sort_by_key(|suite| matches!(suite, SupportedCipherSuite::Tls12(suite) if suite.common.confidentiality_limit < u64::MAX));
     Arc::new(provider)
 });
 
@@ -65,6 +70,7 @@ impl Encryption {
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         config.alpn_protocols = vec![ALPN.to_vec()];
+        config.ignore_client_order = true;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         (Arc::new(config).into(), certificate)

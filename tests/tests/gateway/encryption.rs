@@ -107,6 +107,8 @@ pub fn scram_works_in_every_mode(service: &Service, uri: &str) {
     assert!(has_tls(
         "ssl_max_protocol_version=TLSv1.2&channel_binding=require"
     ));
+    let old = format!("{uri}&ssl_max_protocol_version=TLSv1.2");
+    assert_contains(&service.psql(&old, "\\conninfo"), "CHACHA20");
     let refused = service
         .try_psql(&format!("{uri}&password=wrong"), "")
         .unwrap_err();
