@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::{Access, State};
-use deployment::{Settings, ShutdownMode};
+use deployment::{Settings, ShutdownMode, Signal};
 use pg_quorum_tests::ledger::Ledger;
 use pg_quorum_tests::service::{Service, TIMEOUT, connect, without_tls};
 use pg_quorum_tests::wait_for;
@@ -121,9 +121,10 @@ fn no_commit_is_lost_while_every_part_is_killed() {
     service
         .supervisor
         .discard()
-        .expect("kill the supervisor and the computes");
+        .expect("kill supervisor, gateway and computes");
     (0..3).for_each(|node| service.cluster.kill_node(node));
     service.start_supervisor();
+    service.start_gateway(0);
     service.wait_until("shop", "the nodes are the reason", |shop| {
         shop.problem
             .as_ref()
@@ -134,6 +135,9 @@ fn no_commit_is_lost_while_every_part_is_killed() {
 
     service.run(&["set", "shop", "--replicas", "0"]);
     service.run(&["failover", "shop"]);
+    goes_on();
+    service.wait_until("shop", "only the writer", |shop| shop.computes.len() == 1);
+    service.writer("shop").signal_everything(Signal::STOP);
     goes_on();
     ledger.finish(load);
     await_answer(&service, &shop.uri);

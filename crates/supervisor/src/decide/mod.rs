@@ -10,6 +10,7 @@ mod scaling;
 mod sleep;
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use agent::messages::{Order, Report, StartAs};
 use api::Policy;
@@ -72,4 +73,20 @@ pub enum Command {
     Kill(Slot),
     /// Forget a compute that has ended.
     Remove(Slot),
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Command::Start(slot, StartAs::Writer) => write!(f, "starting compute {slot} as the writer"),
+            Command::Start(slot, StartAs::Replica { .. }) => {
+                write!(f, "starting compute {slot} as a replica")
+            }
+            Command::Order(slot, Order::StopIfIdle(_)) => write!(f, "stopping compute {slot} if it is idle"),
+            Command::Order(slot, Order::Stop) => write!(f, "stopping compute {slot}"),
+            Command::Order(slot, Order::Drain) => write!(f, "draining compute {slot}"),
+            Command::Kill(slot) => write!(f, "killing the hung compute {slot}"),
+            Command::Remove(slot) => write!(f, "removing compute {slot}"),
+        }
+    }
 }

@@ -13,7 +13,7 @@ use super::{Command, Lease, Situation, Slot};
 
 /// How long replicas have to take over before a new writer competes with them.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a writer may be silent toward both its agent and the nodes.
+/// How long a writer that accepts no queries may be without its lease.
 const FROZEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a compute that has served may accept no queries, although the nodes answer.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,7 +24,8 @@ const TRANSITION_TIMEOUT: Duration = Duration::from_mins(10);
 struct Seen {
     phase: Phase,
     since: Monotonic,
-    has_served: bool,
+    /// The last phase in which it accepted queries.
+    role: Option<Phase>,
 }
 
 /// The memory of the decisions about one database.
@@ -103,10 +104,16 @@ impl Planner {
             .filter(|_| self.is_awake && !self.is_restarting && self.writerless_since.is_none())
     }
 
+    /// Whether the writer is missing for longer than a start or a takeover usually takes.
+    pub fn is_writer_overdue(&self, now: Monotonic) -> bool {
+        self.writerless_since
+            .is_some_and(|since| since.until(now) >= TAKEOVER_TIMEOUT)
+    }
+
     pub fn decide(&mut self, situation: &Situation<'_>) -> Vec<Command> {
         if situation.computes.is_empty() {
             self.is_restarting = false;
-            if self.is_falling_asleep || !situation.may_run {
+            if self.is_falling_asleep || !self.is_awake || !situation.may_run {
                 *self = Planner::new(false);
             }
         }
@@ -159,12 +166,14 @@ impl Planner {
             let seen = self.seen.entry(*slot).or_insert(Seen {
                 phase,
                 since: now,
-                has_served: false,
+                role: None,
             });
             if seen.phase != phase {
                 (seen.phase, seen.since) = (phase, now);
             }
-            seen.has_served |= matches!(phase, Phase::Writer | Phase::Replica);
+            if matches!(phase, Phase::Writer | Phase::Replica) {
+                seen.role = Some(phase);
+            }
         }
         // A former writer may not know of its successor yet.
         let writers = self.seen.iter().filter(|(_, seen)| seen.phase == Phase::Writer);
@@ -192,11 +201,12 @@ impl Planner {
         let silence = seen.since.max(self.lease_since).until(now);
         match (seen.phase, self.lease) {
             (Phase::Stopping, _) => seen.since.until(now) >= TRANSITION_TIMEOUT,
-            (Phase::Starting, _) if !seen.has_served => seen.since.until(now) >= TRANSITION_TIMEOUT,
-            (Phase::Starting, Lease::Free) => silence >= FROZEN_TIMEOUT,
-            (Phase::Starting, Lease::Own(_) | Lease::Foreign) | (Phase::Writer, Lease::Free) => {
-                silence >= SILENCE_TIMEOUT
+            (Phase::Starting, _) if seen.role.is_none() => seen.since.until(now) >= TRANSITION_TIMEOUT,
+            (Phase::Starting, Lease::Free) if seen.role == Some(Phase::Writer) => {
+                self.lease_since.until(now) >= FROZEN_TIMEOUT
             }
+            (Phase::Starting, Lease::Free | Lease::Own(_) | Lease::Foreign)
+            | (Phase::Writer, Lease::Free) => silence >= SILENCE_TIMEOUT,
             _ => false,
         }
     }
@@ -212,8 +222,8 @@ impl Planner {
 
     fn start_writer(&mut self, situation: &Situation<'_>) -> Option<Command> {
         let now = situation.now;
-        let awaits_takeover = self.writerless_since?.until(now) < TAKEOVER_TIMEOUT
-            && situation.computes.keys().any(|slot| self.may_succeed(*slot));
+        let awaits_takeover =
+            !self.is_writer_overdue(now) && situation.computes.keys().any(|slot| self.may_succeed(*slot));
         let is_taken = matches!(self.lease, Lease::Own(_) | Lease::Foreign);
         if self.writer.is_some()
             || is_taken

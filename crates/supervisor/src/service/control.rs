@@ -140,6 +140,7 @@ impl Control<'_> {
                 .computes
                 .values()
                 .find_map(|report| report.problem.as_deref())
+                .filter(|_| planner.is_writer_overdue(situation.now))
                 .or(failure)
                 .map(str::to_owned),
         };
@@ -233,9 +234,9 @@ impl Control<'_> {
         let entry = (command, outcome);
         match &entry.1 {
             _ if self.logged.as_ref() == Some(&entry) => {}
-            Ok(()) => tracing::info!(database = %record.name, "{command:?}"),
+            Ok(()) => tracing::info!(database = %record.name, "{command}"),
             Err(problem) => {
-                tracing::warn!(database = %record.name, problem = ?problem.message, "{command:?} failed")
+                tracing::warn!(database = %record.name, problem = ?problem.message, "{command} failed")
             }
         }
         self.logged = Some(entry);

@@ -195,7 +195,7 @@ impl Service {
     /// A deletion that has begun would otherwise strike at that server's next restart.
     async fn refuse_foreign_writer(&self, database: &Database) -> Result<(), Problem> {
         let record = database.record();
-        if record.stage == Stage::Creating {
+        if record.stage == Stage::Creating || !self.parts.volumes.is_leased(database.volume).await? {
             return Ok(());
         }
         let is_own_name = |name: &str| {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use agent::messages::Phase;
 use api::{
-    Access, AwakeReason, Compute, ComputeState, CopyState, DatabaseName, Diagnosis, Finding, FindingStatus,
-    Logs, Problem, READER_SUFFIX, Sample, State, Storage, Usage,
+    Access, AwakeReason, Compute, ComputeState, DatabaseName, Diagnosis, Finding, FindingStatus, Logs,
+    Problem, READER_SUFFIX, Sample, State, Storage, Usage,
 };
 use quorum::succession::{ServerReport, ServerState};
 
@@ -133,16 +133,8 @@ impl Service {
     }
 
     async fn unmanaged_computes(&self, database: &Database) -> Result<Vec<Compute>, Problem> {
-        // Such a volume has no server, and asking would open its segments.
-        if self
-            .parts
-            .volumes
-            .storage(database.volume)
-            .await?
-            .copies
-            .iter()
-            .any(|copy| copy.state == CopyState::Closed)
-        {
+        // Asking for servers would keep the segments of an unused volume open.
+        if !self.parts.volumes.is_leased(database.volume).await? {
             return Ok(Vec::new());
         }
         let describe = |server: ServerReport| Compute {

@@ -161,7 +161,7 @@ impl Service {
         Ok(())
     }
 
-    /// Adds the databases that the volumes have, and finishes deletions. Names with a running operation wait for the next time.
+    /// Takes in the volumes' records, and finishes deletions. Names with a running operation wait for the next time.
     fn follow_volumes(&self) {
         let cached = || {
             BTreeMap::from_iter(
@@ -173,12 +173,24 @@ impl Service {
             )
         };
         let records = cached();
-        for record in records.values().filter(|record| self.get(&record.name).is_none()) {
+        let is_known = |record: &Record| {
+            self.get(&record.name)
+                .is_some_and(|known| known.record() == *record)
+        };
+        for record in records.values().filter(|record| !is_known(record)) {
             if let Ok(_turn) = self.turn(&record.name).try_lock_owned()
-                && self.get(&record.name).is_none()
                 && let Some(record) = cached().remove(&record.volume)
             {
-                self.insert(record);
+                match self.get(&record.name) {
+                    None => drop(self.insert(record)),
+                    // A save has failed but taken effect, or the local copy was outdated.
+                    Some(known)
+                        if known.volume == record.volume && known.record().stage != Stage::Deleting =>
+                    {
+                        self.publish(&known, record)
+                    }
+                    Some(_) => {}
+                }
             }
         }
         for database in self.all() {
