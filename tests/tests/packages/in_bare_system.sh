@@ -1,6 +1,6 @@
 # Runs in a bare Debian without a network: the manual's commands, then checks. $1 is PostgreSQL's major version.
-set -Eeuo pipefail
-trap 'echo "failed: $BASH_COMMAND" >&2; tail -n 30 /downloads/*.log /var/log/postgresql/* >&2' ERR
+set -euo pipefail
+trap 'echo "failed: $BASH_COMMAND" >&2; tail -n 10 /downloads/*.log /var/log/postgresql/* >&2' ERR
 major=$1
 cd /downloads
 export DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8

@@ -44,7 +44,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let rounds = if options.quick {
         1
     } else {
-        3 * options.rounds as usize
+        2 * options.rounds as usize
     };
     for clients in CLIENTS {
         let mut tps = [Vec::new(), Vec::new()];
@@ -54,7 +54,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
                 &uris[side],
                 "select-only",
                 clients,
-                options.seconds.div_ceil(4),
+                options.seconds.div_ceil(2),
             )?;
             tps[side].push(run.tps);
         }
