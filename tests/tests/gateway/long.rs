@@ -3,8 +3,8 @@
 use api::State;
 use deployment::Server;
 use pg_quorum_tests::postgres_tests::PostgresTests;
-use pg_quorum_tests::service::{Options, Service, connect};
-use pg_quorum_tests::sql;
+use pg_quorum_tests::service::{Options, Service, TIMEOUT, connect, flags};
+use pg_quorum_tests::{sql, wait_for};
 
 use crate::assert_contains;
 
@@ -62,4 +62,33 @@ fn a_wake_without_a_login_ends_early_and_a_name_can_be_used_again() {
     service.run(&["delete", "shop", "--yes"]);
     let uri = service.create("shop", &[]).uri;
     assert_eq!(service.psql(&uri, "SELECT to_regclass('first') IS NULL"), "t");
+}
+
+#[test]
+fn renewed_credentials_are_used_while_a_session_stays_open() {
+    let options = Options {
+        supervisor_flags: flags(&["--token-lifetime=1min"]),
+        ..Options::default()
+    };
+    let service = Service::start_with("gateway-renewal", options);
+    let access = service.create("shop", &[]);
+    let mut session = connect(&access.uri);
+    let gateway = &service.gateways[0];
+    let file = gateway.data.join(format!("credentials/{}.token", access.volume));
+    // A renewal comes after a third of the lifetime, so the first token has expired at the fifth.
+    let mut tokens = std::collections::BTreeSet::new();
+    wait_for("four renewals", TIMEOUT, || {
+        tokens.extend(std::fs::read(&file));
+        tokens.len() > 4
+    });
+    assert_eq!(sql::value(&mut session, "SELECT 1"), "1");
+    let authority = service.supervisor.keys().join("ca.pem");
+    let strict = format!(
+        "{}&sslmode=verify-full&channel_binding=require&sslrootcert={}",
+        access.uri,
+        authority.display()
+    );
+    assert_eq!(service.psql(&strict, "SELECT 2"), "2");
+    let log = std::fs::read_to_string(gateway.log()).unwrap();
+    assert!(!log.contains("expired"), "{log}");
 }

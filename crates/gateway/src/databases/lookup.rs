@@ -38,13 +38,20 @@ pub async fn until_unused(database: &Database, routes: &Routes) {
     }
 }
 
+/// The connections to a volume's members.
+struct Nodes {
+    list: ServerList,
+    /// Of the routes whose credentials are in the files that `list` watches.
+    version: String,
+}
+
 async fn look_up(
     database: &Database,
     routes: &Routes,
-    nodes: &mut Option<ServerList>,
+    nodes: &mut Option<Nodes>,
 ) -> Result<Vec<ServerReport>> {
-    let config = || {
-        let table = routes.table().context("there are no routes")?;
+    let table = routes.table().context("there are no routes")?;
+    let write_config = || {
         let route = table
             .route_of(database.volume)
             .context("the database has been deleted")?;
@@ -52,19 +59,26 @@ async fn look_up(
     };
     // A monitor's attempts must not keep a sleeper's segments open.
     let is_only_monitored = database.users.get() == 0 && database.view.borrow().writer.is_none();
-    if is_only_monitored && ServerList::is_unowned(&config()?).await? {
+    if is_only_monitored && ServerList::is_unowned(&write_config()?).await? {
         return Ok(Vec::new());
     }
-    if let Some(known) = nodes {
-        if let Ok(servers) = known.running_servers().await {
+    if let Some(Nodes { list, version }) = nodes {
+        if *version != table.source.version {
+            version.clone_from(&table.source.version);
+            write_config()?;
+        }
+        if let Ok(servers) = list.running_servers().await {
             return Ok(servers);
         }
-        // Members may have been replaced, or credentials renewed.
+        // Members may have been replaced.
         *nodes = None;
     }
-    let located = ServerList::locate(&config()?).await?;
-    let servers = located.running_servers().await?;
-    *nodes = Some(located);
+    let list = ServerList::locate(&write_config()?).await?;
+    let servers = list.running_servers().await?;
+    *nodes = Some(Nodes {
+        list,
+        version: table.source.version.clone(),
+    });
     Ok(servers)
 }
 

@@ -55,7 +55,7 @@ impl Store {
         )?)
     }
 
-    /// Returns the configuration with which to ask the nodes about a database.
+    /// Writes the credentials with which to ask the nodes about a database, and returns the configuration that uses them.
     pub fn client_config(&self, table: &Table, route: &Route) -> Result<ClientConfig> {
         let mut transport = Transport::default();
         if let Some(api::NodeCredentials { authority, client }) = &table.source.node_credentials {
