@@ -328,7 +328,7 @@ impl Service {
     /// Returns the logs of the supervisor, the gateways and the computes, the most recently written one first.
     pub fn logs(&self) -> Vec<PathBuf> {
         let mut logs = Vec::new();
-        find_logs(&self.supervisor.process().data, 2, &mut logs);
+        find_logs(&self.supervisor.process().data, 3, &mut logs);
         logs.extend(self.gateways.iter().map(Daemon::log));
         logs.push(self.supervisor.process().log());
         logs.sort_by_cached_key(|log| log.metadata().and_then(|metadata| metadata.modified()).ok());
@@ -340,7 +340,7 @@ impl Service {
 fn find_logs(directory: &Path, depth: u32, logs: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
-        if entry.file_name() == "log" {
+        if directory.ends_with("log") {
             logs.push(path);
         } else if depth > 0 {
             find_logs(&path, depth - 1, logs);
