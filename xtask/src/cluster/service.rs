@@ -137,8 +137,8 @@ mod tests {
 
     #[test]
     fn stopped_deployments_side_by_side_get_different_ports() {
-        for distance in [16, 20, 100, 1000] {
-            let first = |number| {
+        for distance in [16_u16, 20, 100, 1000] {
+            let first = |number: u16| {
                 *free_block(DEFAULT_PORT_BASE + number * distance, |_| true)
                     .unwrap()
                     .start()
