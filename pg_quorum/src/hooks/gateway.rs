@@ -152,6 +152,7 @@ unsafe extern "C-unwind" fn accept_connection() -> bool {
     sent.is_ok() && answer == Answer::Accepted
 }
 
+#[expect(clippy::disallowed_methods, reason = "a header expires by the wall clock")]
 fn read_header(connection: Connection, source: SocketAddr) -> Result<Header> {
     let timeout = HEADER_TIMEOUT.min(connection::authentication_timeout());
     let bytes =

@@ -133,6 +133,7 @@ fn wrong_cut_and_replayed_headers_are_refused(cluster: &Cluster) {
         &send(server, |_| copy.clone()),
         "signed for a connection from",
     );
+    #[expect(clippy::disallowed_methods, reason = "a header expires by the wall clock")]
     let long_ago = SystemTime::now() - 2 * MAX_AGE;
     let old = send(server, |source| {
         header.encode(&Key::parse(KEY).unwrap(), source, long_ago)

@@ -93,6 +93,7 @@ pub fn reader() -> Header {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a header expires by the wall clock")]
 pub fn sign(header: &Header, source: SocketAddr) -> Vec<u8> {
     header.encode(&Key::parse(KEY).unwrap(), source, SystemTime::now())
 }
