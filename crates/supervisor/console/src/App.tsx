@@ -23,6 +23,7 @@ function Console() {
   const { data: databases, error } = usePoll<Database[]>("databases", DATABASES_INTERVAL_MS);
   const doctor = usePoll<Diagnosis>("doctor", DOCTOR_INTERVAL_MS);
   const findings = doctor.data?.findings.filter(({ status }) => status !== "ok") ?? [];
+  const failedChecks = new Set(findings.map(({ check }) => check)).size;
 
   const page = () => {
     if (section === "health") return <Health {...doctor} />;
@@ -43,7 +44,7 @@ function Console() {
           Databases
         </a>
         <a href="#/health" aria-current={section === "health" && "page"}>
-          Health {findings.length > 0 && <span class="count warn">{findings.length}</span>}
+          Health {failedChecks > 0 && <span class="count warn">{failedChecks}</span>}
         </a>
         <div class="tree">
           {tree(databases ?? []).map(({ database, depth }) => (

@@ -17,9 +17,17 @@ export function bytes(value: number | null) {
 
 export function duration(ms: number | null) {
   if (ms === null) return DASH;
-  const units = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000, s: 1000 });
-  const [unit, size] = units.find(([, size]) => ms >= size) ?? ["ms", 1];
-  return `${number(ms / size)} ${unit}`;
+  if (ms < 1000) return `${number(ms)} ms`;
+  if (ms < 60_000) return `${number(ms / 1000)} s`;
+  const parts = Object.entries({
+    d: ms / 86_400_000,
+    h: (ms / 3_600_000) % 24,
+    min: (ms / 60_000) % 60,
+    s: (ms / 1000) % 60,
+  });
+  const first = parts.findIndex(([, count]) => count >= 1);
+  const shown = parts.slice(first, first + 2).filter(([, count]) => count >= 1);
+  return shown.map(([unit, count]) => `${Math.floor(count)} ${unit}`).join(" ");
 }
 
 export const clock = (ms: number) => new Date(ms).toLocaleTimeString("en-GB");

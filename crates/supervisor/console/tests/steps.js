@@ -68,7 +68,7 @@ await step("the keyboard creates a database, whose copied URI works", async () =
   await button("New database").press("Enter");
   await dialog.waitFor();
   await page.keyboard.type("My Shop\n");
-  await see("invalid database name", dialog);
+  await see(/^invalid database name/, dialog);
   await checkLayout("create");
   await page.keyboard.press("Control+A");
   await page.keyboard.type("shop\n");

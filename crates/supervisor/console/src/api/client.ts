@@ -46,7 +46,9 @@ async function request(path: string, options: RequestInit) {
   if (response.ok) return response;
   if (response.status === 401) signOut();
   const problem = (await response.json().catch(() => null)) as { message?: string } | null;
-  throw new Error(problem?.message ?? `The request failed with status ${response.status}.`);
+  // The position in a body means nothing to the user of a form.
+  const message = problem?.message?.replace(/^invalid body: \S+: (.*) at line \d+ column \d+$/, "$1");
+  throw new Error(message ?? `The request failed with status ${response.status}.`);
 }
 
 async function send(path: string, token: string, options: RequestInit) {

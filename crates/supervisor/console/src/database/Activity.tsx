@@ -2,7 +2,7 @@
 
 import { usePoll } from "../api/hooks";
 import type { Database, State } from "../api/messages";
-import { bytes, duration, number } from "../format";
+import { bytes, capitalize, duration, number } from "../format";
 import { Badge, Card, Figures, Table } from "../ui/basics";
 
 const SERVERS_INTERVAL_MS = 3000;
@@ -12,7 +12,7 @@ const EXPLANATIONS: Record<State, string> = {
   awake: "Nothing keeps it awake.",
   sleeping: "It uses no CPU or memory. The next connection wakes it.",
   stopped: "Connections are refused until you start it.",
-  failing: "It has no writer. The supervisor keeps trying to start one.",
+  failing: "It cannot accept writes. The supervisor keeps trying.",
   unmanaged: "Its servers are run by hand. The gateway follows their failovers.",
   deleting: "Being deleted. If that was interrupted, delete it again.",
 };
@@ -75,7 +75,7 @@ export function Activity({ database: { state, policy, usage, awake_reasons } }: 
   const figures = {
     "Time awake": duration(usage.awake_seconds * 1000),
     "CPU time": duration(usage.cpu_seconds * 1000),
-    Memory: `${number(usage.memory_byte_seconds / 2 ** 30 / 3600)} GB·h`,
+    Memory: `${bytes(usage.memory_byte_seconds / 3600)}·h`,
     Wakes: number(usage.wakes),
   };
   return (
@@ -86,7 +86,7 @@ export function Activity({ database: { state, policy, usage, awake_reasons } }: 
           <small>Why it is awake</small>
           <ul>
             {awake_reasons.map(({ detail }, index) => (
-              <li key={index}>{detail}</li>
+              <li key={index}>{capitalize(detail)}</li>
             ))}
           </ul>
         </div>

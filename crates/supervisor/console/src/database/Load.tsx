@@ -28,7 +28,7 @@ export function Load({ database }: { database: Database }) {
   const last = samples?.at(-1)?.time_ms ?? 0;
   const points = withGaps(samples?.filter(({ time_ms }) => last - time_ms <= span) ?? []);
   const times = points.map(({ time }) => time);
-  const isLive = database.state === "awake" && !error;
+  const isLive = database.computes.length > 0 && !error;
   const controls = (
     <>
       {!isLive && `Until ${moment(last)}`}

@@ -81,22 +81,24 @@ function List({ databases }: { databases: Database[] }) {
 
 export function DatabaseTable({ rows }: { rows: Row[] }) {
   return (
-    <Table columns={["Name", "State", "Size", "Connections", "Cores", "Time awake", "PostgreSQL"]}>
-      {rows.map(({ database, database: { computes, usage }, depth }) => (
-        <tr key={database.volume}>
-          <td>
-            <Indent depth={depth} /> <a href={link(database)}>{database.name}</a>
-          </td>
-          <td>
-            <Badge status={database.state} />
-          </td>
-          <td>{bytes(usage.storage_bytes)}</td>
-          <td>{computes.length > 0 ? number(total(computes, "connections")) : DASH}</td>
-          <td>{computes.length > 0 ? number(total(computes, "cpu_cores")) : DASH}</td>
-          <td>{duration(usage.awake_seconds * 1000)}</td>
-          <td>{database.postgres}</td>
-        </tr>
-      ))}
-    </Table>
+    <div class="databases">
+      <Table columns={["Name", "State", "Size", "Connections", "Cores", "Time awake", "PostgreSQL"]}>
+        {rows.map(({ database, database: { computes, usage }, depth }) => (
+          <tr key={database.volume}>
+            <td>
+              <Indent depth={depth} /> <a href={link(database)}>{database.name}</a>
+            </td>
+            <td>
+              <Badge status={database.state} />
+            </td>
+            <td>{bytes(usage.storage_bytes)}</td>
+            <td>{computes.length > 0 ? number(total(computes, "connections")) : DASH}</td>
+            <td>{computes.length > 0 ? number(total(computes, "cpu_cores")) : DASH}</td>
+            <td>{duration(usage.awake_seconds * 1000)}</td>
+            <td>{database.postgres}</td>
+          </tr>
+        ))}
+      </Table>
+    </div>
   );
 }

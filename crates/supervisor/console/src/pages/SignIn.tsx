@@ -20,8 +20,8 @@ export function SignIn() {
         />
       </Form>
       <small>
-        The token is in the supervisor's file <code>admin.token</code>. The packages keep it in{" "}
-        <code>/etc/pg_quorum/pki/supervisor</code>. Closing this tab signs you out.
+        The token is in the file <code>admin.token</code>, whose path the supervisor logs when it starts.
+        Closing this tab signs you out.
       </small>
     </main>
   );

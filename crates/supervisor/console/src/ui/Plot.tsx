@@ -88,11 +88,11 @@ function options(element: HTMLElement, select: (index: number) => void): uPlot.O
       y: { range: (_plot, _min, max) => [0, Math.max(max * 1.15, 1)] },
     },
     axes: [
-      { ...axis, size: 20, space: 80, grid: { show: false }, values: timeLabels },
+      { ...axis, size: 20, space: 60, grid: { show: false }, values: timeLabels },
       {
         ...axis,
         size: 44,
-        space: 22,
+        space: 18,
         grid: { stroke: color("--line"), width: 1 },
         values: (_, ticks) => ticks.map(number),
       },
