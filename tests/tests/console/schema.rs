@@ -9,7 +9,7 @@ use pg_quorum_tests::{is_full, seed};
 #[test]
 fn the_api_answers_as_its_description_says() {
     let options = Options {
-        supervisor_flags: flags(&["--max-computes=2"]),
+        supervisor_flags: flags(&["--max-computes=3"]),
         ..Options::default()
     };
     let service = Service::start_with("schema", options);

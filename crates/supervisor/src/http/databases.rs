@@ -61,7 +61,8 @@ async fn show(State(service): State<Service>, Name(name): Name) -> Answer<Databa
 }
 
 /// Change a database's policy, parameters or access rules.
-#[utoipa::path(patch, path = "/v1/databases/{name}", params(Name), request_body = Change,
+#[utoipa::path(patch, path = "/v1/databases/{name}", params(Name),
+    request_body(content = Option<Change>, example = json!({"parameters": {"work_mem": "64MB"}})),
     responses((status = OK, body = Database), Failure))]
 async fn change(
     State(service): State<Service>,
@@ -72,7 +73,8 @@ async fn change(
 }
 
 /// Copy a database as it is now, or as it was at a time.
-#[utoipa::path(post, path = "/v1/databases/{name}/branches", params(Name), request_body = Branch,
+#[utoipa::path(post, path = "/v1/databases/{name}/branches", params(Name),
+    request_body(content = Branch, example = json!({"name": "staging"})),
     responses((status = OK, body = Access), Failure))]
 async fn branch(
     State(service): State<Service>,
@@ -97,7 +99,7 @@ async fn stop(State(service): State<Service>, Name(name): Name) -> Answer<Databa
 }
 
 /// Make another compute the writer.
-#[utoipa::path(post, path = "/v1/databases/{name}/failover", params(Name), request_body = Failover,
+#[utoipa::path(post, path = "/v1/databases/{name}/failover", params(Name), request_body = Option<Failover>,
     responses((status = OK, body = Database), Failure))]
 async fn failover(
     State(service): State<Service>,

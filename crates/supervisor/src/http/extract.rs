@@ -31,7 +31,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
     }
 }
 
-/// A JSON object, whatever the content type says. An empty body counts as `{}`.
+/// A JSON object, whatever the content type says. An empty body or `null` counts as `{}`.
 pub struct Object<T>(pub T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Object<T> {
@@ -44,7 +44,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Object<T> {
             .unwrap_or(&body)
             .trim_ascii()
         {
-            [] => b"{}",
+            b"" | b"null" => b"{}",
             text @ [b'{', ..] => text,
             _ => return Err(Problem::invalid("invalid body: expected a JSON object").into()),
         };
