@@ -30,6 +30,7 @@ mod large_record;
 mod log_opening;
 mod log_output;
 mod log_recycling;
+mod log_reopening;
 mod log_support;
 mod long_history;
 mod lost_tail;

@@ -84,8 +84,7 @@ impl Place {
             },
         })
         .unwrap();
-        let observer = Arc::new(Observer::default());
-        (TestLog { hot, observer }, found)
+        (TestLog::of(hot), found)
     }
 }
 
@@ -96,6 +95,13 @@ pub struct TestLog {
 }
 
 impl TestLog {
+    pub fn of(hot: Arc<HotLog>) -> TestLog {
+        TestLog {
+            hot,
+            observer: Arc::default(),
+        }
+    }
+
     /// Starts the writer thread. Everything that was appended before goes to the disk in one write.
     pub fn run(&self) {
         let observer = Arc::downgrade(&self.observer);
