@@ -233,7 +233,9 @@ fn emptiest_of_each_zone(mut candidates: Vec<Candidate<'_>>) -> Vec<&str> {
         .map(|node| node.status.free_bytes)
         .max()
         .unwrap_or(0);
-    candidates.sort_by_key(|node| ((most - node.status.free_bytes) >> 30, node.status.segments.len()));
+    // A token shows only the segments of its own volume.
+    let volumes = |status: &NodeStatus| status.volume_count.unwrap_or(0).max(status.segments.len() as u64);
+    candidates.sort_by_key(|node| ((most - node.status.free_bytes) >> 30, volumes(node.status)));
     let mut zones: BTreeMap<&AzName, Vec<&str>> = BTreeMap::new();
     let mut chosen = Vec::new();
     for node in candidates {
