@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use client::{ClientConfig, VolumeList, probe};
 use tls::{Tls, TlsFiles};
 use token::TokenFile;
@@ -121,6 +121,25 @@ impl Invocation<'_> {
             Some(other) => bail!("volume {other} already exists"),
             None => Ok(()),
         }
+    }
+
+    /// Returns the UUID for a new volume without a token: that of `--new-volume`, or a random one.
+    pub async fn new_volume(&self, given: Option<uuid::Uuid>) -> Result<VolumeId> {
+        let Some(volume) = given.map(VolumeId) else {
+            return Ok(VolumeId::random());
+        };
+        ensure!(
+            self.config()?.transport.token.is_none(),
+            "leave out --new-volume: with tokens, the new volume's token has its UUID"
+        );
+        let is_new = self
+            .volumes()
+            .await?
+            .0
+            .iter()
+            .all(|listed| listed.volume != volume);
+        ensure!(is_new, "volume {volume} already exists");
+        Ok(volume)
     }
 
     /// Returns the configuration with each of the user's tokens for further volumes.

@@ -31,7 +31,17 @@ fn write_pages(service: &Service, shop: &Access) {
 
 #[test]
 fn a_time_that_the_nodes_no_longer_keep_is_restored_from_the_archive() {
+    restore_from_archive(false);
+}
+
+#[test]
+fn a_restore_needs_no_tls() {
+    restore_from_archive(true);
+}
+
+fn restore_from_archive(plain: bool) {
     let options = Options {
+        plain,
         archive: true,
         ..closing_soon(&["--database-backtrack-seconds=0", "--archive-delay=1"])
     };

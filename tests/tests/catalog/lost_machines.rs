@@ -42,6 +42,7 @@ fn databases_outlive_a_disk_and_their_supervisor_but_not_their_deletion() {
     assert_eq!(names(&service).unwrap(), ["shop", "staging"]);
     assert_eq!(service.show("staging").volume, second.volume);
     assert_eq!(service.show("shop").policy.ignored_roles, ["monitor"]);
+    service.start_gateway(0);
     assert_eq!(rows(&service, &shop), "{1}");
 }
 

@@ -21,7 +21,7 @@ fn a_sleeper_is_watched_changed_and_branched_without_a_wake() {
     a_router_reads_no_content(&service, &shop);
     for (time, reason) in [
         ("2999-01-01 00:00+00", "in the future"),
-        ("teatime", "invalid time"),
+        ("teatime", "expected a date"),
         ("2001-01-01 00:00+00", "cannot go back"),
     ] {
         let message = service.refused(&["branch", "shop", "then", "--time", time]);

@@ -84,7 +84,7 @@ pub fn segments(service: &Service) -> Vec<usize> {
         .collect()
 }
 
-/// Ends the supervisor and its computes, and removes its data directory.
+/// Ends the supervisor, its computes and the gateway, and removes the supervisor's data directory.
 pub fn lose_machine(service: &Service) {
     service.supervisor.stop().expect("stop the supervisor");
     fs::remove_dir_all(service.supervisor.process().data).expect("remove its directory");

@@ -13,7 +13,7 @@ use client::{
 use quorum::fork::ForkError;
 use serde_json::json;
 use token::TokenFile;
-use types::{Lsn, VolumeId, VolumeName};
+use types::{Lsn, VolumeName};
 
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_not_kept, print_text};
@@ -37,6 +37,9 @@ pub struct CloneFlags {
     /// file of --token]
     #[arg(long, value_name = "FILE")]
     clone_token: Option<PathBuf>,
+    /// The clone's UUID, on nodes without tokens [default: a random one]
+    #[arg(long, value_name = "UUID", conflicts_with = "clone_token")]
+    new_volume: Option<uuid::Uuid>,
 }
 
 pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool> {
@@ -55,13 +58,14 @@ pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool
         };
         (until, latest) = (Some(*positions.start()), Some(*positions.end()));
     }
+    let chosen = invocation.new_volume(flags.new_volume).await?;
     let token = clone_token(&config, flags).await?;
     let new = NewClone {
         volume: token
             .as_ref()
             .map(TokenFile::volume)
             .transpose()?
-            .unwrap_or_else(VolumeId::random),
+            .unwrap_or(chosen),
         name: flags.name.clone(),
         until,
         token,

@@ -66,7 +66,6 @@ impl Volumes {
     }
 
     async fn establish(&self, mut record: Record, source: Source) -> Result<Record, Problem> {
-        let _name = self.lock_name(&record.name).await;
         let name: VolumeName = record.name.as_str().parse().map_err(Problem::invalid)?;
         let survey = self.refresh().await?;
         if let Some(known) = self.catalog().records().find(|known| known.name == record.name) {

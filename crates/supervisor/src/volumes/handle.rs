@@ -1,14 +1,13 @@
 //! The state that all work on volumes shares, and the saving and finding of records.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::{DatabaseName, Diagnosis, Problem};
+use api::{Diagnosis, Problem};
 use client::{ClientConfig, NodeWatch, save_record};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::sync::Mutex as AsyncMutex;
 use types::{PgMajor, VolumeId, VolumeName};
 
 use super::catalog::Catalog;
@@ -30,7 +29,7 @@ pub struct Options {
     pub archive_key: Option<PathBuf>,
 }
 
-/// The volumes of all databases. Every call may be canceled or repeated.
+/// The volumes of all databases. Every call may be canceled or repeated. The caller makes one change at a time for each name.
 #[derive(Clone)]
 pub struct Volumes(pub(super) Arc<Shared>);
 
@@ -42,7 +41,6 @@ pub(super) struct Shared {
     pub last_diagnosis: AsyncMutex<Option<(Instant, Diagnosis)>>,
     pub server_lists: ServerLists,
     catalog: Mutex<Catalog>,
-    name_locks: Mutex<BTreeMap<DatabaseName, Weak<AsyncMutex<()>>>>,
 }
 
 impl Volumes {
@@ -57,7 +55,6 @@ impl Volumes {
             last_survey: Mutex::default(),
             last_diagnosis: AsyncMutex::default(),
             server_lists: ServerLists::default(),
-            name_locks: Mutex::default(),
         })))
     }
 
@@ -86,7 +83,6 @@ impl Volumes {
     /// # Errors
     /// `unavailable` without a write quorum. The record may count anyway.
     pub async fn save(&self, record: &Record) -> Result<(), Problem> {
-        let _name = self.lock_name(&record.name).await;
         let saved = self.store(record).await;
         // Full disks or an interrupted deletion may have left too few segments for a save.
         if saved.is_err() && record.stage == Stage::Deleting && self.reaches_nearly_all().await? {
@@ -126,7 +122,6 @@ impl Volumes {
         Ok((located.volume, facts.pg_major))
     }
 
-    /// The caller has locked the name.
     pub(super) async fn store(&self, record: &Record) -> Result<(), Problem> {
         let content = serde_json::to_vec(&self.catalog().stored(record)).map_err(Problem::invalid)?;
         let saved = save_record(&self.config(Some(record.volume))?, content).await;
@@ -154,18 +149,6 @@ impl Volumes {
         volumes
             .filter(|volume| !self.catalog().deleted.contains(volume))
             .collect()
-    }
-
-    /// Waits until no other call creates or saves the database of this name.
-    pub(super) async fn lock_name(&self, name: &DatabaseName) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut locks = self.0.name_locks.lock();
-            locks.retain(|_, lock| lock.strong_count() > 0);
-            let lock = locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
-            locks.insert(name.clone(), Arc::downgrade(&lock));
-            lock
-        };
-        lock.lock_owned().await
     }
 
     pub(super) fn catalog(&self) -> MutexGuard<'_, Catalog> {

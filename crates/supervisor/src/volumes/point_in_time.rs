@@ -46,9 +46,10 @@ impl Volumes {
         let command = |verb, token_flag| {
             let mut command = self.quorumctl(Some(original))?;
             command.args(["volume", verb, "--name", &name.to_string(), "--time", time]);
-            if let Some(token) = &token {
-                command.arg(token_flag).arg(token.path());
-            }
+            match &token {
+                Some(token) => command.arg(token_flag).arg(token.path()),
+                None => command.args(["--new-volume", &volume.to_string()]),
+            };
             Ok::<_, Problem>(command)
         };
         let cloned = run(command("clone", "--clone-token")?).await?;
@@ -73,7 +74,7 @@ impl Volumes {
             .map_err(Problem::unavailable)?;
         let Some(report) = ArchiveWatch::combine(located.members().map(|(_, status)| status)) else {
             return Err(Problem::invalid(format!(
-                "cannot go back to {time}: the storage nodes do not keep that moment, and the database has no archive. To reach further from now on, start the nodes with --archive or a higher --backtrack-seconds"
+                "cannot go back to {time}: the storage nodes do not keep that moment, and the database has no archive. To reach further from now on, start the nodes with --archive or a higher --database-backtrack-seconds"
             )));
         };
         if report.summary.snapshot_lsn.is_some() {

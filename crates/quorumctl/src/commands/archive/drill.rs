@@ -70,6 +70,7 @@ pub async fn run(invocation: &Invocation<'_>, drill: &Drill) -> Result<bool> {
         flags: &drill.flags,
         archive,
         name: None,
+        new_volume: None,
         drill: Some(note.clone()),
     };
     let journal = Journal::for_drill()?;

@@ -37,6 +37,9 @@ pub struct RestoreCommand {
     /// A name for the new volume, which --volume accepts in place of the UUID
     #[arg(long)]
     pub name: Option<VolumeName>,
+    /// The new volume's UUID, on nodes without tokens [default: a random one]
+    #[arg(long, value_name = "UUID", conflicts_with = "new_token")]
+    new_volume: Option<uuid::Uuid>,
 }
 
 #[derive(Args, Debug)]
@@ -96,6 +99,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Resul
         flags: &command.flags,
         archive,
         name: command.name.clone(),
+        new_volume: command.new_volume,
         drill: None,
     };
     let journal = restoring.journal()?;
@@ -140,6 +144,7 @@ pub struct Restoring<'a> {
     pub flags: &'a RestoreFlags,
     pub archive: VolumeArchive,
     pub name: Option<VolumeName>,
+    pub new_volume: Option<uuid::Uuid>,
     pub drill: Option<DrillNote>,
 }
 
@@ -164,7 +169,8 @@ impl Restoring<'_> {
             &self.flags.new_token,
             self.drill.is_some(),
         );
-        Journal::open(&format!("{command:?}"))
+        let new_volume = self.new_volume.map(|uuid| uuid.to_string()).unwrap_or_default();
+        Journal::open(&format!("{command:?}{new_volume}"))
     }
 
     /// The caller removes the journal after a success.
@@ -229,6 +235,10 @@ impl Restoring<'_> {
         if let Some(name) = &self.name {
             self.invocation.check_name_is_free(name, None).await?;
         }
+        let chosen = self.invocation.new_volume(self.new_volume).await?;
+        if self.new_volume.is_some() && self.archive.shares_store_with(chosen).await? {
+            bail!("volume {chosen} is already in the archive: choose another --new-volume");
+        }
         let nodes = choose_restore_nodes(config).await?;
         let token = match &self.flags.new_token {
             Some(path) => {
@@ -249,7 +259,7 @@ impl Restoring<'_> {
                 .as_ref()
                 .map(TokenFile::volume)
                 .transpose()?
-                .unwrap_or_else(VolumeId::random),
+                .unwrap_or(chosen),
             system_identifier: new_system_identifier(),
             token: token.map(|token| token.path().to_owned()),
             nodes,
