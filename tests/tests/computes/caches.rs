@@ -68,7 +68,7 @@ mod long {
         assert_eq!(
             service.psql(
                 &uri,
-                "SELECT count(*) FROM t; SELECT pages_fetched < 400 FROM quorum.stat"
+                "SELECT count(*) FROM t; SELECT value < 400 FROM quorum.counters() WHERE name = 'pages_fetched'"
             ),
             "100000\nt"
         );
