@@ -32,6 +32,7 @@ fn each_activity_keeps_a_database_awake_unless_it_is_ignored() {
         ],
     );
     wait_for_reason(&service, "connection");
+    crate::wait_for_answer(&service, &uri, "SHOW autovacuum_naptime", "1s");
     let writer = service.writer(NAME);
     let postmaster = writer.postmaster();
     execute(&mut session, CRON);
@@ -54,6 +55,7 @@ fn each_activity_keeps_a_database_awake_unless_it_is_ignored() {
         receiver
             .args(["--no-loop", "-d", &uri, "-D"])
             .arg(wal.path())
+            .stderr(std::process::Stdio::null())
             .spawn()
             .unwrap(),
     );
@@ -77,6 +79,8 @@ fn each_activity_keeps_a_database_awake_unless_it_is_ignored() {
     wait_for_sleep(&service, NAME);
     crate::caches::a_sleeper_has_no_process_and_little_shared_memory(&service, &writer);
     assert_eq!(service.psql(&uri, "TABLE scratch"), "7");
+    set(&service, &["--sleep-after", "20s"]);
+    crate::wait_for_answer(&service, &uri, "SHOW autovacuum_naptime", "10s");
 }
 
 mod long {

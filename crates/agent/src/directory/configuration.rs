@@ -5,10 +5,12 @@
 //! directory, because only inherited ones fall back after a failed start.
 
 use anyhow::Result;
+use api::Policy;
 use pgdata::configuration::{Configuration, ConfigurationState, HBA, IDENT, Parameters, line};
 use quorum::succession::STANDBY_LIMITS;
 
 use super::access_rules::{DEFAULT_HBA, Login};
+use super::sizing::NAPTIME;
 use super::{LOCAL_CONF, control_file, pgdata, sizing, write};
 use crate::messages::{Spec, StartAs};
 use crate::protocol::Placement;
@@ -24,20 +26,12 @@ pub fn configure(spec: &Spec, role: StartAs, placement: &Placement) -> Result<Fa
         state.local.access.clone_from(&volume.access);
         state.settle();
     }
-    let own = own_parameters(spec, role, &volume)?;
-    for configuration in state.settled.iter_mut().chain([&mut state.local]) {
-        configuration.parameters.clone_from(&own);
-    }
+    set_own_parameters(&mut state, &own_parameters(spec, role, &volume)?)?;
     // A start that was interrupted says nothing about its parameters.
     state.tried = None;
     if state != before {
         state.save(pgdata())?;
     }
-    let header = "# Written by quorum-agent before each start. Use ALTER SYSTEM or quorumctl database set.";
-    write(
-        pgdata().join("postgresql.conf"),
-        &format!("{header}\ninclude '../{LOCAL_CONF}'\n{}", lines(&own)),
-    )?;
     write(
         pgdata().join("postgresql.auto.conf"),
         &lines(&state.local.overrides),
@@ -52,6 +46,37 @@ pub fn configure(spec: &Spec, role: StartAs, placement: &Placement) -> Result<Fa
     }
     pgdata::clear_force(pgdata())?;
     Ok(Fallback(state.started.unwrap_or_default()))
+}
+
+/// Makes a running server's `autovacuum_naptime` follow the policy, or give way to the user's. Returns whether it needs a reload.
+/// Blocks while the extension exchanges settings with the volume.
+pub fn update_naptime(policy: &Policy) -> Result<bool> {
+    let lock = std::fs::File::open(pgdata().join("global"))?;
+    let wanted = |state: &ConfigurationState| sizing::parameters(policy, &state.proposal()).remove(NAPTIME);
+    let state = ConfigurationState::load(pgdata())?;
+    if wanted(&state).as_ref() == state.local.parameters.get(NAPTIME) {
+        return Ok(false);
+    }
+    // The lock of the extension's `Exchange`.
+    lock.lock()?;
+    let mut state = ConfigurationState::load(pgdata())?;
+    let mut own = state.local.parameters.clone();
+    own.remove(NAPTIME);
+    own.extend(wanted(&state).map(|value| (NAPTIME.to_owned(), value)));
+    set_own_parameters(&mut state, &own)?;
+    state.save(pgdata())?;
+    Ok(true)
+}
+
+fn set_own_parameters(state: &mut ConfigurationState, own: &Parameters) -> Result<()> {
+    for configuration in state.settled.iter_mut().chain([&mut state.local]) {
+        configuration.parameters.clone_from(own);
+    }
+    let header = "# Written by quorum-agent. Use ALTER SYSTEM or quorumctl database set.";
+    write(
+        pgdata().join("postgresql.conf"),
+        &format!("{header}\ninclude '../{LOCAL_CONF}'\n{}", lines(own)),
+    )
 }
 
 fn lines(parameters: &Parameters) -> String {

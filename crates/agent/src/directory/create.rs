@@ -22,9 +22,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCALE: &str = "C.UTF-8";
 
 /// The parameters of a new cluster, in place of those that `initdb` derives from the machine.
-const INITIAL_PARAMETERS: [(&str, &str); 10] = [
-    // A sleep waits for an autovacuum that is due.
-    ("autovacuum_naptime", "5s"),
+const INITIAL_PARAMETERS: [(&str, &str); 9] = [
     ("datestyle", "iso, mdy"),
     ("default_text_search_config", "pg_catalog.english"),
     ("lc_messages", LOCALE),

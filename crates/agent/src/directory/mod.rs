@@ -14,7 +14,7 @@ pub mod sizing;
 
 use std::path::Path;
 
-pub use configuration::configure;
+pub use configuration::{configure, update_naptime};
 pub use create::Source;
 pub use local_files::{LOCAL_CONF, write_local_files};
 

@@ -3,6 +3,9 @@
 use api::Policy;
 use pgdata::configuration::{Configuration, Parameters};
 
+/// The only one of these parameters that changes without a restart.
+pub const NAPTIME: &str = "autovacuum_naptime";
+const DEFAULT_NAPTIME_S: u64 = 60;
 const MIN_SHARED_BUFFERS: u64 = 128 << 20;
 const MEMORY_PER_CONNECTION: u64 = 10 << 20;
 /// For 15 replicas, and PostgreSQL's default of ten for other receivers.
@@ -17,11 +20,17 @@ pub fn parameters(policy: &Policy, volume: &Configuration) -> Parameters {
     let memory = policy.memory_bytes;
     let buffers = format!("{}MB", (memory.min / 4).max(MIN_SHARED_BUFFERS) >> 20);
     let connections = (memory.max / MEMORY_PER_CONNECTION).clamp(100, 5000);
+    // A sleep waits for an autovacuum that is due, so that should begin before the idle time is over.
+    let naptime_s = match policy.sleep_after_ms {
+        0 => DEFAULT_NAPTIME_S,
+        idle_ms => (idle_ms / 2000).clamp(1, DEFAULT_NAPTIME_S),
+    };
     let (chosen, mut sized) = (volume.effective(), Parameters::new());
     for (name, of_initdb, value) in [
         ("shared_buffers", "128MB", buffers),
         ("max_connections", "100", connections.to_string()),
         ("max_wal_senders", "10", WAL_SENDERS.to_string()),
+        (NAPTIME, "1min", format!("{naptime_s}s")),
     ] {
         if !volume.overrides.contains_key(name) && chosen.get(name).is_none_or(|chosen| chosen == of_initdb) {
             sized.insert(name.to_owned(), value);
@@ -61,7 +70,10 @@ mod tests {
         volume.parameters.insert("max_connections".into(), "100".into());
         volume.parameters.insert("max_wal_senders".into(), "3".into());
         volume.overrides.insert("shared_buffers".into(), "128MB".into());
-        let expected = Parameters::from([("max_connections".into(), "409".into())]);
+        let expected = Parameters::from([
+            ("max_connections".into(), "409".into()),
+            (NAPTIME.into(), "60s".into()),
+        ]);
         assert_eq!(parameters(&Policy::default(), &volume), expected);
     }
 

@@ -25,6 +25,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
 const QUIET_SURVEY_INTERVAL: Duration = Duration::from_secs(30);
 /// How long to wait for an autovacuum that is due. A slot or a prepared transaction can keep it due forever.
 const AUTOVACUUM_WAIT_NAPS: u32 = 3;
+const MIN_AUTOVACUUM_WAIT: Duration = Duration::from_secs(10);
 const MAX_AUTOVACUUM_WAIT: Duration = Duration::from_mins(3);
 
 const DATABASES: &str = "
@@ -134,6 +135,11 @@ impl Activities {
         Ok(())
     }
 
+    /// Call this when `autovacuum_naptime` has changed.
+    pub fn restart_autovacuum_wait(&mut self) {
+        self.autovacuum_deadline = None;
+    }
+
     pub fn is_survey_due(&self, clients: &Clients) -> bool {
         let awaits_autovacuum = self
             .surveyed
@@ -196,7 +202,8 @@ impl Activities {
                 .value("SELECT setting FROM pg_settings WHERE name = 'autovacuum_naptime'")
                 .await?;
             let wait = Duration::from_secs(nap.parse()?) * AUTOVACUUM_WAIT_NAPS;
-            self.autovacuum_deadline = Some(Instant::now() + wait.min(MAX_AUTOVACUUM_WAIT));
+            self.autovacuum_deadline =
+                Some(Instant::now() + wait.clamp(MIN_AUTOVACUUM_WAIT, MAX_AUTOVACUUM_WAIT));
         }
         found.extend(due);
         self.surveyed = found;

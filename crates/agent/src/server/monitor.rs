@@ -19,7 +19,7 @@ use super::limits::{self, Limits};
 use super::pending::pending_restart;
 use super::session::{Clients, Session, sql_state};
 use super::{roles, settings};
-use crate::directory::{pgdata, sizing};
+use crate::directory::{pgdata, sizing, update_naptime};
 use crate::messages::{Alteration, Phase, Spec, StandbyLimits};
 use crate::process::{self, Process};
 use crate::status::{MAX_SILENCE, Status};
@@ -258,6 +258,11 @@ impl<'a> Observer<'a> {
 
     async fn check_settings(&mut self, clients: &Clients) -> Result<()> {
         self.settings_due = Instant::now() + SETTINGS_INTERVAL;
+        let policy = self.status.spec().policy;
+        if tokio::task::spawn_blocking(move || update_naptime(&policy)).await?? {
+            self.activities.restart_autovacuum_wait();
+            process::signal(self.postmaster, Signal::HUP);
+        }
         self.settings_saved_at = ConfigurationState::saved_at(pgdata());
         let (spec, state) = (self.status.spec(), ConfigurationState::load(pgdata())?);
         let mut warnings = Vec::from_iter(

@@ -307,4 +307,41 @@ mod tests {
             ["100", "400000 100000", "536870912", "4294967296", "1000"]
         );
     }
+
+    #[test]
+    #[ignore = "needs root, a version 2 group of its own with both controllers, and TMPDIR on a disk"]
+    fn a_kernel_with_version_2_enforces_the_limits() {
+        let own = own_group(&fs::read_to_string("/proc/self/cgroup").unwrap(), "cpu").unwrap();
+        let (account, mut warnings) = (Account::find("nobody").unwrap(), Vec::new());
+        let groups = Groups::parents(None, &mut warnings).of_home(Uuid::nil());
+        let (directory, mut policy) = (tempfile::tempdir().unwrap(), Policy::default());
+        account.own(directory.path()).unwrap();
+        let script =
+            "read procs; echo $$ > $procs; dd if=/dev/zero of=file bs=1M count=16 conv=fsync; sleep 600 &";
+        let mut command = account.command("sh");
+        command.args(["-ec", script]).current_dir(directory.path());
+        let mut agent = command.stdin(std::process::Stdio::piped()).spawn().unwrap();
+        let procs = groups.enter(agent.id(), &account).unwrap().unwrap().limited;
+
+        // The next supervisor changes the limits.
+        let groups = Groups::parents(Some(&own), &mut warnings).of_home(Uuid::nil());
+        assert_eq!(warnings, [""; 0]);
+        (policy.cpu.max, policy.memory_bytes.min) = (0.05, 4 << 20);
+        groups.apply(&policy).unwrap();
+        writeln!(agent.stdin.take().unwrap(), "{}", procs.display()).unwrap();
+        assert!(agent.wait().unwrap().success());
+        assert!(
+            !fs::read_to_string(procs.with_file_name("cpu.stat"))
+                .unwrap()
+                .contains("nr_throttled 0")
+        );
+        assert!(groups.memory_bytes().unwrap() > 16 << 20);
+        groups.reclaim();
+        assert!(groups.memory_bytes().unwrap() < 8 << 20);
+        assert!((0..1000).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            groups.remove().is_ok()
+        }));
+        assert!(!procs.exists());
+    }
 }
