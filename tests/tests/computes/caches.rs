@@ -56,6 +56,7 @@ mod long {
             service
                 .client("pgbench")
                 .args(["-iq", "-s", "20", &neighbor])
+                .stderr(std::process::Stdio::null())
                 .spawn()
                 .unwrap(),
         );
