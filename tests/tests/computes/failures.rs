@@ -37,6 +37,20 @@ pub fn the_agent_does_not_hinder_users(service: &Service, uri: &str) {
     execute(&mut session, "DROP DATABASE copy");
 }
 
+pub fn the_restore_command_fetches_wal(service: &Service, uri: &str) {
+    let mut session = connect(uri);
+    let segment = value(&mut session, "SELECT pg_walfile_name(pg_switch_wal() - 1)");
+    execute(&mut session, "COMMENT ON DATABASE app IS 'after the switch'");
+    let command = value(&mut session, "SHOW restore_command");
+    let command = command
+        .replace(" %f \"%p\"", &format!(" {segment} fetched"))
+        .replace("%%", "%");
+    let fetch = format!(
+        "COPY (SELECT WHERE false) TO PROGRAM $${command}$$; SELECT size FROM pg_stat_file('fetched')"
+    );
+    wait_for_answer(service, uri, &fetch, "16777216");
+}
+
 pub fn a_server_outlives_its_supervisor_but_not_its_agent(service: &Service, uri: &str) {
     let mut session = connect(uri);
     service.kill_supervisor();
@@ -65,6 +79,7 @@ mod long {
         let service = Service::start_with(&format!("it's \"100%\" {}", "long ".repeat(20)), options);
         let uri = service.create(NAME, &["--sleep-after", "never"]).uri;
         service.psql(&uri, "CREATE TABLE t AS SELECT 1 AS n");
+        the_restore_command_fetches_wal(&service, &uri);
         service.run(&["failover", NAME]);
         let shown = service.wait_until(NAME, "usage", |database| {
             database.computes.len() == 1 && database.computes[0].memory_bytes > 1 << 20

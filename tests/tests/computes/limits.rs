@@ -17,6 +17,7 @@ fn a_compute_stays_within_its_limits_and_outlasts_failures() {
     let uri = service.create(NAME, &["--memory", "128MB:512MB"]).uri;
     a_query_that_takes_too_much_memory_fails_alone(&service, &uri);
     failures::the_agent_does_not_hinder_users(&service, &uri);
+    failures::the_restore_command_fetches_wal(&service, &uri);
     let group = has_quota(&service).then(|| a_new_quota_applies_to_running_sessions(&service, &uri));
     failures::a_server_outlives_its_supervisor_but_not_its_agent(&service, &uri);
     let directory = service.writer(NAME).pgdata;

@@ -282,14 +282,15 @@ fn check(options: &Options, account: &Account) -> anyhow::Result<()> {
         "the computes' account {name} cannot reach {directory}: choose a data directory whose parents it may enter"
     );
     account.check_cannot_read(&options.secrets)?;
+    let can_replace = account.passes("-w", &options.data_dir)?
+        || options
+            .data_dir
+            .canonicalize()?
+            .ancestors()
+            .any(|path| account.owns(path));
     ensure!(
-        account.is_shared()
-            || !options
-                .data_dir
-                .canonicalize()?
-                .ancestors()
-                .any(|path| account.owns(path)),
-        "the computes' account {name} owns {directory} or one of its parents, and could replace the supervisor's files"
+        account.is_shared() || !can_replace,
+        "the computes' account {name} could replace files in {directory}: it must neither write there nor own a parent"
     );
     Ok(())
 }

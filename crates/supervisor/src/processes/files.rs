@@ -12,7 +12,7 @@
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
@@ -114,10 +114,14 @@ fn read_untrusted(directory: &Path, name: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Creates a directory that other accounts can pass through, but not list.
+/// Creates a directory that other accounts can pass through. One that exists keeps its other permissions.
 pub fn create_passage(path: &Path) -> Result<()> {
-    fs::create_dir_all(path)
-        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o711)))
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o711)
+        .create(path)
+        .and_then(|()| fs::metadata(path))
+        .and_then(|found| fs::set_permissions(path, Permissions::from_mode(found.mode() | 0o011)))
         .with_context(|| format!("cannot create {}", path.display()))
 }
 
