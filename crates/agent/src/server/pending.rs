@@ -9,11 +9,12 @@ use super::session::Session;
 use crate::directory::sizing::{self, parse_count};
 
 /// Reading `pg_file_settings` updates this session's `pending_restart`, even before a reload has arrived. The flag stays set for a
-/// value that was added and removed again (`ProcessConfigFileInternal`, guc-file.l 15.20).
+/// value that was added and removed again, and is set for a removed default (`ProcessConfigFileInternal`, guc-file.l 15.20).
 const QUERY: &str = "
     SELECT '' FROM pg_file_settings WHERE seqno < 0;
     SELECT name, setting, boot_val,
-           pending_restart AND (source = 'configuration file' OR name IN (SELECT lower(name) FROM pg_file_settings))
+           pending_restart AND (source = 'configuration file' AND setting <> boot_val
+                                OR name IN (SELECT lower(name) FROM pg_file_settings))
     FROM pg_settings WHERE context = 'postmaster'";
 
 pub async fn pending_restart(

@@ -247,6 +247,10 @@ impl Compute {
     }
 
     /// Releases everything but the home of a compute that has ended. Returns `None` if that is not worth keeping.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the age of a cache must outlast the supervisor"
+    )]
     pub async fn retire(&self) -> Option<Kept> {
         self.log_failure(self.kill_agent().await);
         self.log_failure(retry(|| self.running.groups.remove()).await);
