@@ -17,6 +17,8 @@ use crate::output::print_text;
 #[command(
     name = "quorumctl",
     version,
+    // The help lists a command's own flags before these.
+    next_display_order = 100,
     after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101,10.0.1.1:7101,10.0.1.2:7101,10.0.2.1:7101,10.0.2.2:7101 volume show"
 )]
 struct Cli {

@@ -189,7 +189,9 @@ fn read(path: &Path) -> Result<String> {
     } else {
         path
     };
-    input::read_text(path).with_context(|| format!("could not read {}", path.display()))
+    let text = input::read_text(path).with_context(|| format!("could not read {}", path.display()))?;
+    // For PostgreSQL, a lone carriage return ends no line, so a comment would hide the rules after it.
+    Ok(text.replace('\r', "\n"))
 }
 
 /// Reads `name=value`, or `name = 'value'` as in `postgresql.conf`.

@@ -21,6 +21,7 @@ const PACKAGED_TOKENS: [&str; 2] = [
 ];
 
 #[derive(Args, Debug)]
+#[command(next_display_order = 50)]
 pub struct SupervisorFlags {
     /// The supervisor's address [default: as set with `database use`, else port 7180 of this machine]
     #[arg(long, env = "PG_QUORUM_SUPERVISOR", global = true, value_name = "URL", value_parser = api::parse_url)]
