@@ -154,6 +154,8 @@ async fn initdb(spec: &Spec, placement: &Placement) -> Result<()> {
         "initdb has failed: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
+    // With the counts of `initdb`, the first sleep would wait for an autovacuum of `template1`.
+    pgdata::remove_tree(&pgdata().join("pg_stat/pgstat.stat"))?;
     Ok(std::fs::create_dir(pgdata().join(pgdata::OWN_DIRECTORY))?)
 }
 
