@@ -21,6 +21,8 @@ const URGENT_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How often to ask the nodes for the servers of a database that is awake.
 const SERVERS_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between the first starts of two databases.
+const RESUMPTION_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Control<'a> {
     parts: &'a Parts,
@@ -67,7 +69,25 @@ async fn follow_servers(parts: &Parts, database: &Database) {
 }
 
 impl Control<'_> {
+    /// On a new or restarted machine, databases that nobody waits for start one after the other.
+    async fn await_resumption(&self) {
+        static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let Control { parts, database, .. } = self;
+        let was_awake = database.status.borrow().is_awake;
+        if was_awake && parts.processes.reports(database.volume).await.is_empty() {
+            let turn = async {
+                let _turn = TURN.lock().await;
+                sleep(RESUMPTION_INTERVAL).await;
+            };
+            tokio::select! {
+                () = turn => {}
+                () = database.changed.notified() => {}
+            }
+        }
+    }
+
     async fn run(mut self) {
+        self.await_resumption().await;
         loop {
             let pause = self.round().await;
             let _ = timeout(pause, self.database.changed.notified()).await;

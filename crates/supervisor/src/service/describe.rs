@@ -115,7 +115,7 @@ impl Service {
             uri: self.parts.gateway.uri(&record, "", None),
             reader_uri: self.parts.gateway.uri(&record, READER_SUFFIX, None),
             computes: computes(database, &record, &status),
-            awake_reasons: awake_reasons(&status),
+            awake_reasons: awake_reasons(&record, &status),
             problem: status.problem.clone().filter(|_| status.is_awake),
             warnings: Vec::from_iter(warnings),
             pending_restart: status
@@ -204,13 +204,16 @@ fn computes(database: &Database, record: &Record, status: &Status) -> Vec<Comput
     computes.collect()
 }
 
-fn awake_reasons(status: &Status) -> Vec<AwakeReason> {
-    let mut reasons = Vec::from_iter(
-        status
-            .computes
-            .values()
-            .flat_map(|report| report.awake_reasons.clone()),
-    );
+fn awake_reasons(record: &Record, status: &Status) -> Vec<AwakeReason> {
+    let mut reasons = Vec::new();
+    for (slot, report) in &status.computes {
+        for mut reason in report.awake_reasons.clone() {
+            if status.computes.len() > 1 {
+                reason.detail += &format!(" on {}", compute_name(record, *slot));
+            }
+            reasons.push(reason);
+        }
+    }
     let reason = |kind: &str, detail: String| AwakeReason {
         kind: kind.to_owned(),
         detail,
