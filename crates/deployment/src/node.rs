@@ -123,9 +123,11 @@ impl NodeProcess {
     }
 
     fn write_pid(&self, pid: u32, account: &Account) -> Result<()> {
-        let path = self.pid_file();
+        // An embedded node writes the file too, and ends if it finds one that still belongs to root.
+        let path = self.pid_file().with_extension("pid.new");
         fs::write(&path, format!("{pid}\n")).with_context(|| format!("write {}", path.display()))?;
-        account.own(&path)
+        account.own(&path)?;
+        fs::rename(&path, self.pid_file()).with_context(|| format!("rename {}", path.display()))
     }
 
     /// Stops the node's process and waits until it has ended. If the process is an embedded one, this stops all six

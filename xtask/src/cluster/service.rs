@@ -103,6 +103,10 @@ fn compute_account() -> Result<Account> {
     })
 }
 
+pub fn has_run(layout: &DeploymentLayout) -> bool {
+    last_port(layout).is_some()
+}
+
 fn last_port(layout: &DeploymentLayout) -> Option<u16> {
     let port = fs::read_to_string(layout.root.join(PORT_FILE))
         .ok()?

@@ -104,7 +104,17 @@ pub fn up(options: &UpOptions) -> Result<()> {
     };
     // This comes first, because the defaults may be those of an earlier deployment on the same ports.
     tools.use_by_default(&servers[0])?;
-    start_servers(&layout, &tools, &servers)?;
+    if let Err(error) = start_servers(&layout, &tools, &servers) {
+        // The databases do not need these servers, whose volume may have been handed over to the supervisor.
+        return Err(
+            match service::has_run(&layout) && service::start(&layout, record).is_ok() {
+                true => {
+                    error.context("the supervisor and its databases run, but the development server does not")
+                }
+                false => error,
+            },
+        );
+    }
     let (writers, replicas): (Vec<Server>, Vec<Server>) =
         servers.into_iter().partition(|server| !server.is_replica());
     let writer = writers.first().context("no server is the writer")?;
