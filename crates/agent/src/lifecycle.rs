@@ -82,14 +82,16 @@ impl Compute<'_> {
         let Err(error) = self.launch().await else {
             return Ok(());
         };
-        if !fallback.prepare(&error.to_string())? {
+        let Some(changed) = fallback.prepare(&error.to_string())? else {
             return Err(error);
-        }
+        };
         self.launch().await?;
         let warning = format!(
-            "the server runs with its former parameters, because it did not start with the new ones: {error}"
+            "the server runs with its former parameters, because it did not start with the new ones: {error}. \
+             Correct the cause with `quorumctl database set`; these have changed: {}",
+            changed.join(", ")
         );
-        self.status.update(|report| report.warnings.push(warning));
+        self.status.update(|report| report.fallback = Some(warning));
         Ok(())
     }
 

@@ -119,6 +119,8 @@ pub struct Report {
     pub commits: u64,
     pub commit_wait: Duration,
     pub pending_restart: Vec<String>,
+    /// The explanation, if the server runs with former parameters because it did not start with the new ones.
+    pub fallback: Option<String>,
     pub warnings: Vec<String>,
 }
 

@@ -161,8 +161,25 @@ fn a_server_that_is_run_by_hand_is_left_alone_until_it_is_handed_over() {
             .refused(&["delete", "shop", "--yes"])
             .contains("stop it first")
     );
+    assert!(
+        service
+            .refused(&["set", "shop", "--managed", "true"])
+            .contains("stop it first")
+    );
     let staging: Access = service.database(&["branch", "shop", "staging"]);
     assert_eq!(value(&staging.uri.replace("/app?", "/postgres?"), "TABLE t"), "7");
+    service.wait_until("staging", "a warning of its inherited rules", |staging| {
+        staging.warnings.concat().contains("(trust)")
+    });
+    let message = service.refused(&["set", "staging", "shared_buffers=7TB"]);
+    assert!(
+        message.contains("former parameters") && message.contains("shared_buffers"),
+        "{message}"
+    );
+    service.run(&["set", "staging", "--reset", "shared_buffers"]);
+    service.wait_until("staging", "no fallback", |staging| {
+        !staging.warnings.concat().contains("former parameters")
+    });
 
     service
         .cluster

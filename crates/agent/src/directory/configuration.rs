@@ -50,7 +50,7 @@ pub fn configure(spec: &Spec, role: StartAs, placement: &Placement) -> Result<Fa
 
 /// Makes a running server's `autovacuum_naptime` follow the policy, or give way to the user's. Returns whether it needs a reload.
 /// Blocks while the extension exchanges settings with the volume.
-pub fn update_naptime(policy: &Policy) -> Result<bool> {
+pub fn update_naptime(policy: &Policy) -> Result<Option<Vec<String>>> {
     let lock = std::fs::File::open(pgdata().join("global"))?;
     let wanted = |state: &ConfigurationState| sizing::parameters(policy, &state.proposal()).remove(NAPTIME);
     let state = ConfigurationState::load(pgdata())?;
@@ -108,15 +108,20 @@ fn own_parameters(spec: &Spec, role: StartAs, volume: &Configuration) -> Result<
 pub struct Fallback(Parameters);
 
 impl Fallback {
-    /// Makes the next start use them and returns true, if other parameters may have caused this failure. The extension notices a
-    /// failure before shared memory exists. A later one counts if its message names a parameter that has changed.
-    pub fn prepare(self, failure: &str) -> Result<bool> {
+    /// Makes the next start use them if other parameters may have caused this failure, and returns the names of those. The extension
+    /// notices a failure before shared memory exists. A later one counts if its message names a parameter that has changed.
+    pub fn prepare(self, failure: &str) -> Result<Option<Vec<String>>> {
         let mut state = ConfigurationState::load(pgdata())?;
         let tried = state.inherited();
         let is_blamed = |name: &String| tried.get(name) != self.0.get(name) && failure.contains(name);
         let is_due = state.tried.is_some() || tried.keys().chain(self.0.keys()).any(is_blamed);
+        let changed = tried
+            .keys()
+            .filter(|name| tried.get(*name) != self.0.get(*name))
+            .cloned()
+            .collect();
         (state.started, state.tried) = (Some(self.0), is_due.then_some(tried));
         state.save(pgdata())?;
-        Ok(is_due)
+        Ok(is_due.then_some(changed))
     }
 }

@@ -35,6 +35,8 @@ const MIN_RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const MAX_RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// How long an alteration may take before the server counts as silent.
 const ALTER_TIMEOUT: Duration = Duration::from_mins(1);
+/// An adopted volume and its branches may have such rules, although their URIs have passwords.
+const TRUSTED_HOSTS: &str = "SELECT 1 FROM pg_hba_file_rules WHERE type <> 'local' AND auth_method = 'trust'";
 
 pub enum Task {
     StopIfIdle(Duration),
@@ -64,14 +66,14 @@ impl<'a> Monitor<'a> {
     }
 
     pub async fn run(&mut self, postmaster: u32, jobs: &mut mpsc::Receiver<Job>) -> Infallible {
-        let (start_warnings, mut lost_at) = (self.status.report().warnings, Instant::now());
+        let mut lost_at = Instant::now();
         loop {
-            let mut outcome = Observer::connect(self.status, postmaster, &start_warnings).await;
+            let mut outcome = Observer::connect(self.status, postmaster).await;
             while let Ok(observer) = outcome {
                 let Err(error) = self.observer.insert(observer).run(jobs, &mut self.changes).await;
                 (self.observer, lost_at) = (None, Instant::now());
                 // A user may have terminated only this session, which does not change the phase.
-                outcome = Observer::connect(self.status, postmaster, &start_warnings).await;
+                outcome = Observer::connect(self.status, postmaster).await;
                 if outcome.is_ok() {
                     self.status.log.note(error.context("connected again"));
                 }
@@ -131,7 +133,7 @@ struct Observer<'a> {
 
 impl<'a> Observer<'a> {
     /// A waking client waits for this, so it reads hardly any catalog.
-    async fn connect(status: &'a Status, postmaster: u32, start_warnings: &[String]) -> Result<Observer<'a>> {
+    async fn connect(status: &'a Status, postmaster: u32) -> Result<Observer<'a>> {
         let session = Session::open_main(status).await?;
         let mut limits = StandbyLimits::default();
         for (limit, name) in limits.iter_mut().zip(STANDBY_LIMITS) {
@@ -152,7 +154,7 @@ impl<'a> Observer<'a> {
             activities_due: Instant::now(),
             settings_due: Instant::now(),
             settings_saved_at: None,
-            warnings: BTreeMap::from([("start", start_warnings.to_vec())]),
+            warnings: BTreeMap::new(),
         };
         observer.session.await_lease().await;
         observer.observe().await?;
@@ -273,6 +275,9 @@ impl<'a> Observer<'a> {
         );
         if self.shared_buffers_bytes > spec.policy.memory_bytes.max / 4 * 3 {
             warnings.push("shared_buffers takes more than three quarters of the maximum memory".to_owned());
+        }
+        if self.session.first(TRUSTED_HOSTS).await?.is_some() {
+            warnings.push("pg_hba.conf admits some TCP clients without a password (trust)".to_owned());
         }
         self.set_warnings("settings", warnings);
         let pending = pending_restart(&self.session, &state, &spec.policy).await?;

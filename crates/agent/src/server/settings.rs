@@ -140,6 +140,7 @@ async fn check_values(bin_directory: &Path, parameters: &Changes) -> Result<()> 
         .iter()
         .filter_map(|(name, value)| Some(line(name, value.as_ref()?)));
     fs::create_dir_all("check")?;
+    write("check/postgresql.auto.conf", "")?;
     write("check/postgresql.conf", &String::from_iter(lines))?;
     let output = tokio::process::Command::new(bin_directory.join("postgres"))
         .args([

@@ -71,9 +71,10 @@ impl Service {
             let policy = record.policy.clone().with(policy)?;
             if policy.is_managed && !record.policy.is_managed {
                 service.installed(Some(record.postgres.into()))?;
+                service.refuse_foreign_writer(&record).await?;
             }
-            let mut restarts = false;
-            if !parameters.is_empty() || hba.is_some() || ident.is_some() {
+            let (has_parameters, mut restarts) = (!parameters.is_empty(), false);
+            if has_parameters || hba.is_some() || ident.is_some() {
                 require_running(&record)?;
                 let (writer, _demand) = database.await_writer().await?;
                 let alteration = Alteration::Settings {
@@ -86,13 +87,18 @@ impl Service {
                     .processes
                     .alter(record.volume, writer, alteration)
                     .await?;
-                restarts = !pending.is_empty() && !defer_restart && policy.is_managed;
+                // A correction may equal the value to which the server has fallen back.
+                let has_fallen_back = has_parameters && database.status.borrow().fallback().is_some();
+                restarts = (!pending.is_empty() || has_fallen_back) && !defer_restart && policy.is_managed;
             }
             let is_managed = policy.is_managed;
             service.update(&database, |record| record.policy = policy).await?;
             if restarts {
                 database.planner.lock().restart();
-                database.await_writer().await?;
+                let _writer = database.await_writer().await?;
+                if let Some(fallback) = database.status.borrow().fallback() {
+                    return Err(Problem::conflict(format!("the change is saved, but {fallback}")));
+                }
             } else if !is_managed {
                 database.await_stop().await?;
             }
@@ -116,10 +122,18 @@ impl Service {
 
     pub async fn stop(&self, name: &DatabaseName) -> Result<api::Database, Problem> {
         self.operate(name, |service, database| async move {
+            let is_held_elsewhere = database.status.borrow().is_held_elsewhere;
             service
                 .update(&database, |record| record.stage = Stage::Stopped)
                 .await?;
-            database.await_stop().await
+            database.await_stop().await?;
+            if is_held_elsewhere {
+                return Err(conflict(
+                    &database.record(),
+                    "refuses new connections now, but this supervisor cannot stop its writer",
+                ));
+            }
+            Ok(())
         })
         .await
     }

@@ -23,6 +23,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const SERVERS_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between the first starts of two databases.
 const RESUMPTION_INTERVAL: Duration = Duration::from_millis(500);
+const HELD_ELSEWHERE: &str = "a server that this supervisor does not run holds the volume. Stop it, or set --managed false. \
+    If it is a compute, a second supervisor runs, or this one's data directory is not mounted";
 
 struct Control<'a> {
     parts: &'a Parts,
@@ -153,9 +155,7 @@ impl Control<'_> {
         let problem = match &*self.database.servers.lock() {
             Some(Err(problem)) => Some(problem.to_string()),
             _ if writer.is_some() => None,
-            _ if situation.lease == Lease::Foreign => {
-                Some("a server that the supervisor does not run holds the volume".to_owned())
-            }
+            _ if situation.lease == Lease::Foreign => Some(HELD_ELSEWHERE.to_owned()),
             _ => situation
                 .computes
                 .values()
@@ -171,6 +171,7 @@ impl Control<'_> {
             writer,
             sleeps_in: planner.sleeps_in(situation),
             failures,
+            is_held_elsewhere: situation.lease == Lease::Foreign && planner.is_writer_overdue(situation.now),
             problem,
             replica_problem: planner.replica_failure().map(str::to_owned),
         };

@@ -134,8 +134,11 @@ impl Service {
             // Two names must not adopt one volume.
             let _turn = service.adoptions.lock().await;
             let volumes = &service.parts.volumes;
+            let default = service
+                .get(&name)
+                .map_or(name.to_string(), |known| known.volume.to_string());
             let (volume, postgres) = volumes
-                .find(request.volume.as_deref().unwrap_or(name.as_str()))
+                .find(request.volume.as_deref().unwrap_or(&default))
                 .await?;
             if let Some(database) =
                 service.repeated(&name, request.policy.clone(), |record| record.volume == volume)?
@@ -171,6 +174,9 @@ impl Service {
                 password_generation: 0,
                 ..new_record(name, postgres, policy)
             };
+            if record.policy.is_managed {
+                service.refuse_foreign_writer(&record).await?;
+            }
             volumes.save(&record).await?;
             tracing::info!(database = %record.name, %volume, "adopted");
             Ok(service.access_of(&service.insert(record).record()))
@@ -182,7 +188,7 @@ impl Service {
         self.in_turn(name, |service, name| async move {
             let database = service.find(&name).await?;
             if database.record().stage != Stage::Deleting {
-                service.refuse_foreign_writer(&database).await?;
+                service.refuse_foreign_writer(&database.record()).await?;
                 service
                     .update(&database, |record| record.stage = Stage::Deleting)
                     .await?;
@@ -192,17 +198,16 @@ impl Service {
         .await
     }
 
-    /// A deletion that has begun would otherwise strike at that server's next restart.
-    async fn refuse_foreign_writer(&self, database: &Database) -> Result<(), Problem> {
-        let record = database.record();
-        if record.stage == Stage::Creating || !self.parts.volumes.is_leased(database.volume).await? {
+    /// A deletion or a handover would otherwise strike at that server's next restart.
+    pub(super) async fn refuse_foreign_writer(&self, record: &Record) -> Result<(), Problem> {
+        if record.stage == Stage::Creating || !self.parts.volumes.is_leased(record.volume).await? {
             return Ok(());
         }
         let is_own_name = |name: &str| {
             name.rsplit_once('-')
                 .is_some_and(|(base, slot)| base == record.name.as_str() && slot.parse::<Slot>().is_ok())
         };
-        let servers = self.parts.volumes.servers(database.volume).await?;
+        let servers = self.parts.volumes.servers(record.volume).await?;
         match servers
             .iter()
             .find(|server| !(server.is_replica() || (record.policy.is_managed && is_own_name(&server.name))))
@@ -243,7 +248,9 @@ impl Service {
         let obstacle = match record.stage {
             Stage::Deleting => "is being deleted",
             Stage::Stopped => "exists, and is stopped",
-            _ if !is_same(&record) => "exists, and has another origin or version",
+            _ if !is_same(&record) => {
+                "exists, and has another origin, time or version: see `quorumctl database show`"
+            }
             _ if record.policy.clone().with(policy)? != record.policy => "exists, and has another policy",
             Stage::Creating | Stage::Ready => return Ok(Some(database)),
         };

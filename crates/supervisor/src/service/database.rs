@@ -31,9 +31,18 @@ pub(super) struct Status {
     pub writer: Option<Slot>,
     pub sleeps_in: Option<Duration>,
     pub failures: u32,
+    /// Whether another server has kept the writer from starting for a while.
+    pub is_held_elsewhere: bool,
     /// The reason why there is no writer, unless it is an ordinary start.
     pub problem: Option<String>,
     pub replica_problem: Option<String>,
+}
+
+impl Status {
+    /// Returns the explanation if the writer has not started with its new parameters.
+    pub fn fallback(&self) -> Option<String> {
+        self.computes[&self.writer?].fallback.clone()
+    }
 }
 
 pub(super) struct Database {
@@ -134,8 +143,11 @@ impl Database {
     /// Wakes the database for an operation, and keeps it awake as long as the guard lives.
     pub async fn await_writer(&self) -> Result<(Slot, DemandGuard<'_>), Problem> {
         let (demand, failures) = (self.writer_demand.add(), self.status.borrow().failures);
-        let is_settled =
-            |status: &Status| status.writer.is_some() || status.failures >= failures + MAX_FAILED_STARTS;
+        let is_settled = |status: &Status| {
+            status.writer.is_some()
+                || status.is_held_elsewhere
+                || status.failures >= failures + MAX_FAILED_STARTS
+        };
         let writer = self
             .wait(OPERATION_TIMEOUT, |status| {
                 is_settled(status).then_some(status.writer)

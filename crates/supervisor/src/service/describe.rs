@@ -58,18 +58,22 @@ impl Service {
         self.parts.volumes.storage(self.find(name).await?.volume).await
     }
 
-    /// Adds the databases that cannot start to the findings about the volumes.
+    /// Adds the databases that cannot start, or not with their parameters, to the findings about the volumes.
     pub async fn doctor(&self) -> Result<Diagnosis, Problem> {
         let mut diagnosis = self.parts.volumes.doctor().await?;
-        for database in self.all().iter().map(|database| self.describe(database)) {
-            diagnosis.findings.extend(database.problem.map(|message| Finding {
-                check: "computes".to_owned(),
-                status: FindingStatus::Problem,
-                volume: Some(database.volume),
-                volume_name: Some(database.name.to_string()),
-                message,
-                remedy: Some(format!("see `quorumctl database logs {}`", database.name)),
-            }));
+        for database in self.all() {
+            let fallback = database.status.borrow().fallback();
+            let database = self.describe(&database);
+            diagnosis
+                .findings
+                .extend(database.problem.or(fallback).map(|message| Finding {
+                    check: "computes".to_owned(),
+                    status: FindingStatus::Problem,
+                    volume: Some(database.volume),
+                    volume_name: Some(database.name.to_string()),
+                    message,
+                    remedy: Some(format!("see `quorumctl database logs {}`", database.name)),
+                }));
         }
         Ok(diagnosis)
     }
@@ -98,6 +102,7 @@ impl Service {
                 .iter()
                 .map(|problem| format!("a replica has failed: {problem}")),
         );
+        warnings.extend(status.fallback());
         if record.policy.is_managed {
             warnings.extend(self.parts.processes.warnings());
         }

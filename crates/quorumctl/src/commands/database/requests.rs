@@ -154,7 +154,7 @@ impl Session {
                 )?;
                 eprint!(
                     "Give each server of this volume a copy of the key file that only its account can read.\n\
-                     Then add this setting, and restart the server:\n  {}",
+                     The URI needs ssl = on there. Add this setting, and restart the server:\n  {}",
                     pgdata::configuration::line("pg_quorum.gateway_key_file", &file.to_string_lossy())
                 );
             }
