@@ -50,7 +50,7 @@ pub fn configure(spec: &Spec, role: StartAs, placement: &Placement) -> Result<Fa
 
 /// Makes a running server's `autovacuum_naptime` follow the policy, or give way to the user's. Returns whether it needs a reload.
 /// Blocks while the extension exchanges settings with the volume.
-pub fn update_naptime(policy: &Policy) -> Result<Option<Vec<String>>> {
+pub fn update_naptime(policy: &Policy) -> Result<bool> {
     let lock = std::fs::File::open(pgdata().join("global"))?;
     let wanted = |state: &ConfigurationState| sizing::parameters(policy, &state.proposal()).remove(NAPTIME);
     let state = ConfigurationState::load(pgdata())?;
