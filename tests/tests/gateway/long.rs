@@ -11,8 +11,12 @@ use crate::assert_contains;
 #[test]
 fn postgresqls_core_regression_tests_pass_through_the_gateway() {
     let service = Service::start("gateway-regression");
-    let config: postgres::Config = service.create("shop", &[]).uri.parse().unwrap();
-    let password = str::from_utf8(config.get_password().unwrap()).unwrap();
+    // The script `sequence` expects to run as the owner of the catalogs.
+    let password = "regression";
+    service.psql(
+        &service.create("shop", &[]).uri,
+        &format!("ALTER ROLE postgres PASSWORD '{password}'"),
+    );
     let server = Server {
         port: service.gateways[0].port,
         ..service.writer("shop")
@@ -24,11 +28,12 @@ fn postgresqls_core_regression_tests_pass_through_the_gateway() {
         ("HOME", "/nonexistent"),
     ];
     let directory = service.directory().join("regress");
-    let outcome = PostgresTests::CoreRegression.run_as(&server, &directory, "app.shop", &environment);
+    let outcome = PostgresTests::CoreRegression.run_as(&server, &directory, "postgres.shop", &environment);
     if let Some(failure) = outcome.failure {
         panic!("{failure}");
     }
     assert!(outcome.scripts > 200);
+    println!("{} scripts have passed through the gateway", outcome.scripts);
 }
 
 #[test]
