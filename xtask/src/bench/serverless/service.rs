@@ -13,7 +13,7 @@ use crate::report;
 /// The policy of a database that is measured asleep.
 pub const SLEEP_SOON: &str = "--sleep-after=1s";
 const CLOSE_SOON: &str = "--close-after-ms=3000";
-/// How long to wait until computes have stopped and segments are closed. After a load, the nodes build its pages first.
+/// How long to wait until computes have stopped and segments are closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Dropping it ends all processes and removes their files.
@@ -84,6 +84,22 @@ impl Service {
     pub fn query(&self, uri: &str, query: &str) -> Result<String> {
         let mut psql = Command::new(self.supervisor.binaries.postgres("psql"));
         Ok(capture(psql.args(["-XAtwc", query, uri]))?.trim().to_owned())
+    }
+
+    /// Waits until the nodes have turned a load into pages. By default, they do so long before they close a segment. With
+    /// [`CLOSE_SOON`] they would not, and every opening would index that log again.
+    pub fn wait_for_pages(&self, uri: &str) -> Result<()> {
+        let position = |row: &Value, key| row[key].as_u64().unwrap_or_default();
+        let is_behind = |row: &Value| {
+            row["is_closed"] != true && position(row, "scl") > position(row, "applied_lsn") + (1 << 20)
+        };
+        let deadline = Instant::now() + IDLE_TIMEOUT;
+        while self.segments()?.iter().any(is_behind) {
+            ensure!(Instant::now() < deadline, "the nodes build no pages");
+            // The session keeps the database awake, and so its segments open.
+            self.query(uri, "SELECT pg_sleep(1)")?;
+        }
+        Ok(())
     }
 
     /// Waits until all databases sleep and all segments are closed.

@@ -51,6 +51,7 @@ pub fn wake(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         ("large", bench.options.wake_mb.div_ceil(MB_PER_SCALE)),
     ] {
         let uri = service.create_filled(name, scale, SLEEP_SOON)?;
+        service.wait_for_pages(&uri)?;
         let megabytes = service.query(&uri, "SELECT pg_database_size(current_database()) / 1e6")?;
         figures.report(&format!("wake_{name}_size"), megabytes.parse()?, "MB")?;
         databases.push((uri, Vec::new()));
