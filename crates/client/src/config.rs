@@ -103,7 +103,7 @@ impl ClientConfig {
     /// Adds the addresses of the members, which may have replaced the configured nodes.
     #[must_use]
     pub fn with_members(mut self, membership: &Membership) -> ClientConfig {
-        for member in &membership.members {
+        for member in membership.all_members() {
             if !self.nodes.contains(&member.address) {
                 self.nodes.push(member.address.clone());
             }

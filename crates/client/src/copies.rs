@@ -3,7 +3,8 @@
 use std::fmt;
 
 use quorum::segment::SegmentState;
-use types::{NodeName, SegmentMember, VolumeId};
+use quorum::shares::{ZONES, zones};
+use types::{NodeName, SegmentMember, Share, VolumeId};
 
 use crate::create::MEMBERS;
 use crate::volumes::by_volume;
@@ -16,6 +17,8 @@ pub struct Copies {
     pub complete: usize,
     /// The nodes of the other members. Empty if no segment can report the membership.
     pub missing: Vec<NodeName>,
+    /// The shares that lack a zone, each with the number of zones that have it.
+    pub incomplete_shares: Vec<(Share, usize)>,
 }
 
 impl Copies {
@@ -37,18 +40,38 @@ impl Copies {
                 // A closed segment does not catch up by itself.
                 Some(status) => is_complete_copy(status) && (!status.is_closed || status.scl >= vdl),
             };
-        let sets = highest_membership(segments.iter().copied())
-            .into_iter()
-            .flat_map(|membership| {
-                [
-                    membership.old_set().partition::<Vec<_>, _>(is_complete),
-                    membership.new_set().partition(is_complete),
-                ]
-            });
-        let (complete, missing) = sets
+        let membership = highest_membership(segments.iter().copied());
+        let sets = membership.into_iter().flat_map(|membership| {
+            [
+                membership.old_set().partition::<Vec<_>, _>(is_complete),
+                membership.new_set().partition(is_complete),
+            ]
+        });
+        let (complete, mut missing) = sets
             .max_by_key(|(complete, _)| complete.len())
             .unwrap_or_default();
+        let mut incomplete_shares = Vec::new();
+        if let Some(membership) = membership.filter(|membership| membership.has_shares()) {
+            let has_copy = |segment| {
+                membership
+                    .member(segment)
+                    .is_some_and(|member| is_complete(&member))
+            };
+            for share in membership.shares() {
+                let zones = zones(membership, share, has_copy);
+                if zones < ZONES {
+                    incomplete_shares.push((share, zones));
+                }
+            }
+            missing.extend(membership.page_members.iter().filter(|member| {
+                !is_complete(member)
+                    && incomplete_shares
+                        .iter()
+                        .any(|(share, _)| member.share.covers(*share))
+            }));
+        }
         Copies {
+            incomplete_shares,
             volume,
             complete: complete.len(),
             missing: missing.iter().map(|member| member.node.clone()).collect(),
@@ -56,7 +79,7 @@ impl Copies {
     }
 
     pub fn are_complete(&self) -> bool {
-        self.complete >= MEMBERS
+        self.complete >= MEMBERS && self.incomplete_shares.is_empty()
     }
 }
 
@@ -67,6 +90,12 @@ impl fmt::Display for Copies {
             "volume {} has {} of {MEMBERS} copies",
             self.volume, self.complete
         )?;
+        if !self.incomplete_shares.is_empty() {
+            f.write_str(" of its log")?;
+        }
+        for (share, zones) in &self.incomplete_shares {
+            write!(f, ", share {share} in {zones} of {ZONES} zones")?;
+        }
         if !self.missing.is_empty() {
             let nodes = Vec::from_iter(self.missing.iter().map(ToString::to_string));
             write!(f, " (missing or incomplete: {})", nodes.join(", "))?;

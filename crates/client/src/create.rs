@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use quorum::segment::CreateRequest;
-use types::{AzName, Membership, SegmentId, SegmentMember, VolumeId, VolumeName, Way};
+use quorum::shares::ZONES;
+use types::{AzName, Membership, SegmentId, SegmentMember, Share, ShareCount, VolumeId, VolumeName, Way};
 
 use crate::locate::locate;
 use crate::probe::{WaitFor, probe_addresses};
@@ -12,7 +13,6 @@ use crate::{
     CallError, ClientConfig, ConfigError, LocateError, NodeAdmin, NodeReport, NodeStatus, VolumeList,
 };
 
-const ZONES: usize = 3;
 pub(crate) const MEMBERS_PER_ZONE: usize = 2;
 /// The number of a volume's members while none is being replaced.
 pub(crate) const MEMBERS: usize = ZONES * MEMBERS_PER_ZONE;
@@ -28,6 +28,8 @@ pub enum CreateError {
     NotReady(Vec<String>),
     #[error("a new volume needs two nodes in each of three zones:\n{}", .0.join("\n"))]
     TooFewZones(Vec<String>),
+    #[error("{count} shares need {count} nodes in each of three zones:\n{}", .nodes.join("\n"))]
+    TooFewForShares { count: ShareCount, nodes: Vec<String> },
     #[error("two addresses lead to the same node, {0}")]
     SameNode(String),
     #[error("volume {0} already exists")]
@@ -42,6 +44,11 @@ struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
+    fn describe(&self) -> String {
+        let NodeStatus { node, az, .. } = self.status;
+        format!("{node} ({}) is ready in zone {az}", self.address)
+    }
+
     fn member(&self, segment: SegmentId) -> SegmentMember {
         SegmentMember {
             segment,
@@ -49,6 +56,7 @@ impl Candidate<'_> {
             az: self.status.az.clone(),
             address: self.address.to_owned(),
             way: Way::Stays,
+            share: Share::WHOLE,
         }
     }
 }
@@ -67,7 +75,21 @@ pub async fn create_volume(
     name: Option<&VolumeName>,
     progress: &dyn Fn(&str),
 ) -> Result<VolumeId, CreateError> {
-    create(config, system_identifier, name, false, progress).await
+    create_volume_with_shares(config, system_identifier, name, ShareCount::ONE, progress).await
+}
+
+/// Like [`create_volume`], with the emptiest `shares` nodes of each zone.
+///
+/// # Errors
+/// See [`CreateError`].
+pub async fn create_volume_with_shares(
+    config: &ClientConfig,
+    system_identifier: u64,
+    name: Option<&VolumeName>,
+    shares: ShareCount,
+    progress: &dyn Fn(&str),
+) -> Result<VolumeId, CreateError> {
+    create(config, system_identifier, name, shares, false, progress).await
 }
 
 /// Like [`create_volume`], for a temporary volume that the nodes do not archive.
@@ -80,13 +102,14 @@ pub async fn create_drill_volume(
     name: Option<&VolumeName>,
     progress: &dyn Fn(&str),
 ) -> Result<VolumeId, CreateError> {
-    create(config, system_identifier, name, true, progress).await
+    create(config, system_identifier, name, ShareCount::ONE, true, progress).await
 }
 
 async fn create(
     config: &ClientConfig,
     system_identifier: u64,
     name: Option<&VolumeName>,
+    shares: ShareCount,
     is_drill: bool,
     progress: &dyn Fn(&str),
 ) -> Result<VolumeId, CreateError> {
@@ -99,13 +122,13 @@ async fn create(
     };
     let name = name.or(former_name.as_ref());
     let mut reports = probe_addresses(config, None, WaitFor::Most).await?;
-    if place(&reports).is_err() {
+    if place_shares(&reports, shares).is_err() {
         reports = probe_addresses(config, None, WaitFor::All).await?;
     }
     if let Some(other) = name.and_then(|name| VolumeList::of(&reports).named(name).0.pop()) {
         return Err(CreateError::Exists(other.to_string()));
     }
-    let chosen = place(&reports)?;
+    let chosen = place_shares(&reports, shares)?;
     let volume = config.volume.unwrap_or_else(VolumeId::random);
     let names: Vec<&str> = chosen.iter().map(|node| node.status.node.0.as_str()).collect();
     progress(&format!("creating volume {volume} on {}", names.join(", ")));
@@ -123,8 +146,9 @@ async fn create(
         .iter()
         .zip(all_of(&chosen, created)?)
         .map(|(node, segment)| node.member(segment));
-    let membership = Membership::first(members.collect());
-    let assigned = admins.iter().zip(&membership.members).map(|(admin, member)| {
+    let members = Vec::from_iter(members);
+    let membership = first_membership(members.clone(), shares);
+    let assigned = admins.iter().zip(&members).map(|(admin, member)| {
         admin.assign_segment(CreateRequest {
             volume,
             system_identifier,
@@ -141,14 +165,32 @@ async fn create(
 /// # Errors
 /// See [`CreateError`].
 pub async fn choose_nodes(config: &ClientConfig) -> Result<Vec<SegmentMember>, CreateError> {
+    Ok(choose_membership(config, ShareCount::ONE).await?.members)
+}
+
+/// Like [`choose_nodes`], for any number of shares.
+///
+/// # Errors
+/// See [`CreateError`].
+pub async fn choose_membership(config: &ClientConfig, shares: ShareCount) -> Result<Membership, CreateError> {
     if config.nodes.len() < MEMBERS {
         return Err(CreateError::TooFewAddresses(config.nodes.len()));
     }
     let reports = probe_addresses(config, None, WaitFor::All).await?;
-    Ok(place(&reports)?
-        .iter()
-        .map(|node| node.member(SegmentId::random()))
-        .collect())
+    let chosen = place_shares(&reports, shares)?;
+    let members = chosen.iter().map(|node| node.member(SegmentId::random()));
+    Ok(first_membership(members.collect(), shares))
+}
+
+/// With shares, the members come zone by zone.
+fn first_membership(members: Vec<SegmentMember>, shares: ShareCount) -> Membership {
+    match shares {
+        ShareCount::ONE => Membership::first(members),
+        _ => Membership::with_shares(
+            members.chunks(shares.get() as usize).map(<[_]>::to_vec).collect(),
+            shares,
+        ),
+    }
 }
 
 /// Deletes the segments of an interrupted attempt to create the configured volume. Returns the name that it had.
@@ -186,8 +228,24 @@ fn all_of<T>(chosen: &[Candidate<'_>], answers: Vec<Result<T, CallError>>) -> Re
     answers.into_iter().collect::<Result<_, _>>().or(Err(error))
 }
 
-/// Chooses the members' nodes, in the order of the reports.
-fn place(reports: &[NodeReport]) -> Result<Vec<Candidate<'_>>, CreateError> {
+/// Chooses the members' nodes for [`first_membership`].
+fn place_shares(reports: &[NodeReport], count: ShareCount) -> Result<Vec<Candidate<'_>>, CreateError> {
+    if count == ShareCount::ONE {
+        return place(reports);
+    }
+    let (mut candidates, mut nodes) = sort_out(reports)?;
+    let old = candidates.extract_if(.., |node| node.status.room_bytes.is_none());
+    nodes.extend(old.map(|node| format!("{} ({}) needs a newer quorumd", node.status.node, node.address)));
+    let chosen = emptiest_of_each_zone(candidates.clone(), count.get() as usize);
+    if chosen.len() < ZONES * count.get() as usize {
+        nodes.extend(candidates.iter().map(Candidate::describe));
+        return Err(CreateError::TooFewForShares { count, nodes });
+    }
+    Ok(chosen)
+}
+
+/// Returns the nodes that can take a segment, and a line for each of the others.
+fn sort_out(reports: &[NodeReport]) -> Result<(Vec<Candidate<'_>>, Vec<String>), CreateError> {
     let (mut candidates, mut problems, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     for NodeReport { address, outcome } in reports {
         match outcome {
@@ -203,6 +261,12 @@ fn place(reports: &[NodeReport]) -> Result<Vec<Candidate<'_>>, CreateError> {
             }
         }
     }
+    Ok((candidates, problems))
+}
+
+/// Chooses the nodes of a volume without shares, in the order of the reports.
+fn place(reports: &[NodeReport]) -> Result<Vec<Candidate<'_>>, CreateError> {
+    let (mut candidates, mut problems) = sort_out(reports)?;
     if reports.len() == MEMBERS {
         return if problems.is_empty() {
             Ok(candidates)
@@ -210,23 +274,17 @@ fn place(reports: &[NodeReport]) -> Result<Vec<Candidate<'_>>, CreateError> {
             Err(CreateError::NotReady(problems))
         };
     }
-    let chosen = emptiest_of_each_zone(candidates.clone());
+    let chosen = emptiest_of_each_zone(candidates.clone(), MEMBERS_PER_ZONE);
     if chosen.len() < MEMBERS {
-        let ready = |node: &Candidate<'_>| {
-            format!(
-                "{} ({}) is ready in zone {}",
-                node.status.node, node.address, node.status.az
-            )
-        };
-        problems.extend(candidates.iter().map(ready));
+        problems.extend(candidates.iter().map(Candidate::describe));
         return Err(CreateError::TooFewZones(problems));
     }
-    candidates.retain(|node| chosen.contains(&node.address));
+    candidates.retain(|node| chosen.iter().any(|other| other.address == node.address));
     Ok(candidates)
 }
 
-/// Returns the addresses of the emptiest two nodes of each zone, for the three zones in which these have most room.
-fn emptiest_of_each_zone(mut candidates: Vec<Candidate<'_>>) -> Vec<&str> {
+/// Returns the emptiest `per_zone` nodes of each zone, for the three zones in which these have most room.
+fn emptiest_of_each_zone(mut candidates: Vec<Candidate<'_>>, per_zone: usize) -> Vec<Candidate<'_>> {
     // Free space counts in whole gigabytes, so that volumes that are still empty spread over the nodes as well.
     let most = candidates
         .iter()
@@ -236,12 +294,12 @@ fn emptiest_of_each_zone(mut candidates: Vec<Candidate<'_>>) -> Vec<&str> {
     // A token shows only the segments of its own volume.
     let volumes = |status: &NodeStatus| status.volume_count.unwrap_or(0).max(status.segments.len() as u64);
     candidates.sort_by_key(|node| ((most - node.status.free_bytes) >> 30, volumes(node.status)));
-    let mut zones: BTreeMap<&AzName, Vec<&str>> = BTreeMap::new();
+    let mut zones: BTreeMap<&AzName, Vec<Candidate<'_>>> = BTreeMap::new();
     let mut chosen = Vec::new();
     for node in candidates {
         let zone = zones.entry(&node.status.az).or_default();
-        zone.push(node.address);
-        if zone.len() == MEMBERS_PER_ZONE && chosen.len() < MEMBERS {
+        zone.push(node);
+        if zone.len() == per_zone && chosen.len() < ZONES * per_zone {
             chosen.extend_from_slice(zone);
         }
     }

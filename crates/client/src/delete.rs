@@ -88,7 +88,7 @@ pub async fn delete_volume(config: &ClientConfig, volume: VolumeId) -> Result<De
         }
     }
     let membership = highest_membership(reports.iter().flat_map(NodeReport::segments));
-    let members = membership.iter().flat_map(|membership| &membership.members);
+    let members = membership.iter().flat_map(|membership| membership.all_members());
     let missing = members.filter(|member| !places.contains_key(&member.segment));
     deleted
         .remaining

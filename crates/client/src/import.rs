@@ -1,4 +1,4 @@
-//! Imports a volume's first content: one source, streamed to all six segments.
+//! Imports a volume's first content: one source, streamed to all members.
 //!
 //! ```text
 //!                       ┌─ queue ═▶ segment 1 ─┐
@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 use futures::{Stream, StreamExt};
 use prost::Message as _;
 use proto::v1;
-use quorum::QuorumSet;
+use quorum::shares::is_enough_for_new_volume;
 use quorum::writer::Verdict;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{Base, ClusterFacts, ContentItem, SegmentId};
+use types::{BLOCK_SIZE, Base, ClusterFacts, ContentItem, PageKey, SegmentId, SegmentMember, Share};
 
 use crate::channel::NodeClient;
 use crate::import_pace::Pace;
@@ -42,7 +42,7 @@ pub enum ImportError {
     #[error("the cluster's files could not be read: {0}")]
     Source(#[from] std::io::Error),
     /// The volume is empty.
-    #[error("fewer than four segments got a complete base; start again to repeat the import:\n{}", .0.join("\n"))]
+    #[error("fewer than four segments got a complete base, or fewer than two of a share; start again to repeat the import:\n{}", .0.join("\n"))]
     TooFew(Vec<String>),
     /// The volume is empty or holds what was imported. Too few segments answered to tell which.
     #[error("the epoch could not be started with the new base; start again to complete the import or to repeat it:\n{}", .0.join("\n"))]
@@ -112,13 +112,15 @@ struct Sent {
 struct Importer<'a> {
     config: &'a ClientConfig,
     empty: &'a EmptyVolume,
-    quorum: QuorumSet,
     uploads: Vec<Upload>,
     replies: JoinSet<(SegmentId, Result<Option<Base>, CallError>)>,
 }
 
 struct Upload {
     segment: SegmentId,
+    share: Share,
+    /// The number of items that were sent.
+    items: u64,
     /// `None` if the queue was closed or the segment was given up.
     queue: Option<mpsc::Sender<v1::ImportChunk>>,
     is_complete: bool,
@@ -136,15 +138,19 @@ impl<'a> Importer<'a> {
         let mut import = Importer {
             config,
             empty,
-            quorum: QuorumSet::of(&empty.roster.membership),
             uploads: Vec::new(),
             replies: JoinSet::new(),
         };
-        for (segment, node) in empty.roster.segments() {
+        for &SegmentMember { segment, share, .. } in empty.membership().all_members() {
+            let Some(node) = empty.roster.node(segment) else {
+                continue;
+            };
             let upload = match import.ensure_promised(segment, node).await {
-                Ok(()) => import.open(segment, node.clone(), base, facts),
+                Ok(()) => import.open(segment, share, node.clone(), base, facts),
                 Err(error) => Upload {
                     segment,
+                    share,
+                    items: 0,
                     queue: None,
                     is_complete: false,
                     problem: Some(error.to_string()),
@@ -160,13 +166,22 @@ impl<'a> Importer<'a> {
         if takeover.promised().any(|(promised, _)| promised == segment) {
             return Ok(());
         }
-        let request = takeover.promise_request(segment);
+        let mut request = takeover.promise_request(segment);
+        // The voters have decided whose lease counts.
+        request.force |= self.empty.membership().is_page_member(segment);
         join::promise(node, request, &self.config.transport.timeouts)
             .await
             .map(|_| ())
     }
 
-    fn open(&mut self, segment: SegmentId, node: NodeClient, base: Base, facts: ClusterFacts) -> Upload {
+    fn open(
+        &mut self,
+        segment: SegmentId,
+        share: Share,
+        node: NodeClient,
+        base: Base,
+        facts: ClusterFacts,
+    ) -> Upload {
         let (queue, chunks) = mpsc::channel(QUEUE_CHUNKS);
         let header = v1::ImportChunk {
             header: Some(v1::import_chunk::Header {
@@ -181,6 +196,8 @@ impl<'a> Importer<'a> {
             .spawn(async move { (segment, upload(&node, stream).await) });
         Upload {
             segment,
+            share,
+            items: 0,
             queue: Some(queue),
             is_complete: false,
             problem: None,
@@ -194,19 +211,21 @@ impl<'a> Importer<'a> {
     ) -> Result<Sent, ImportError> {
         let mut items = std::pin::pin!(source.items);
         let mut sent = Sent::default();
-        let mut chunk = v1::ImportChunk::default();
+        let mut chunk = Vec::new();
         let mut chunk_bytes = 0;
         let began = Instant::now();
         let mut told_at = began;
         while let Some(item) = items.next().await {
-            let item = v1::StateItem::from(item?);
+            let item = item?;
+            let shares = shares_of(&item);
+            let item = v1::StateItem::from(item);
             chunk_bytes += item.encoded_len();
             sent.items += 1;
-            chunk.items.push(item);
+            chunk.push((item, shares));
             if chunk_bytes >= CHUNK_BYTES {
                 sent.bytes += chunk_bytes as u64;
                 chunk_bytes = 0;
-                self.send(std::mem::take(&mut chunk)).await?;
+                self.send(&std::mem::take(&mut chunk), false).await?;
                 if told_at.elapsed() >= NEWS_EVERY {
                     told_at = Instant::now();
                     let pace = Pace {
@@ -219,20 +238,34 @@ impl<'a> Importer<'a> {
             }
         }
         sent.bytes += chunk_bytes as u64;
-        chunk.end = Some(v1::import_chunk::End { items: sent.items });
-        self.send(chunk).await?;
+        self.send(&chunk, true).await?;
         for upload in &mut self.uploads {
             upload.queue = None;
         }
         Ok(sent)
     }
 
-    /// Puts a chunk into every queue; waits for the slowest segment that still makes progress.
-    async fn send(&mut self, chunk: v1::ImportChunk) -> Result<(), ImportError> {
+    /// Puts the items that each segment needs into its queue; waits for the slowest segment that still makes progress.
+    async fn send(
+        &mut self,
+        items: &[(v1::StateItem, Vec<Share>)],
+        is_last: bool,
+    ) -> Result<(), ImportError> {
         let stall = self.config.transport.timeouts.stall;
         for upload in &mut self.uploads {
             let Some(queue) = &upload.queue else { continue };
-            match tokio::time::timeout(stall, queue.send(chunk.clone())).await {
+            let needed = items
+                .iter()
+                .filter(|(_, shares)| shares.iter().any(|share| share.overlaps(upload.share)));
+            let items = Vec::from_iter(needed.map(|(item, _)| item.clone()));
+            upload.items += items.len() as u64;
+            // An empty chunk still renews the lease.
+            let chunk = v1::ImportChunk {
+                header: None,
+                items,
+                end: is_last.then_some(v1::import_chunk::End { items: upload.items }),
+            };
+            match tokio::time::timeout(stall, queue.send(chunk)).await {
                 Ok(Ok(())) => {}
                 // The upload has ended; its reply says why.
                 Ok(Err(_)) => upload.queue = None,
@@ -293,7 +326,7 @@ impl<'a> Importer<'a> {
     }
 
     fn check_quorum(&self, has: impl Fn(&Upload) -> bool) -> Result<(), ImportError> {
-        let is_quorum = self.quorum.is_write_quorum(|segment| {
+        let is_quorum = is_enough_for_new_volume(self.empty.membership(), |segment| {
             self.uploads
                 .iter()
                 .any(|upload| upload.segment == segment && has(upload))
@@ -313,6 +346,24 @@ impl<'a> Importer<'a> {
             })
             .collect()
     }
+}
+
+/// Returns the shares that need a part of the item.
+fn shares_of(item: &ContentItem) -> Vec<Share> {
+    let ContentItem::RelationPages {
+        fork,
+        first_block,
+        pages,
+    } = item
+    else {
+        return vec![Share::WHOLE];
+    };
+    let blocks = (*first_block..=u32::MAX).take(pages.len().div_ceil(BLOCK_SIZE));
+    let mut shares = Vec::from_iter(
+        blocks.map(|block| Share::of(&PageKey::Relation { rel: *fork, block }).unwrap_or_default()),
+    );
+    shares.dedup();
+    shares
 }
 
 async fn upload(

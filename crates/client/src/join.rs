@@ -1,11 +1,13 @@
 //! Promise, Start and the membership for one segment. Taking a volume sends them to six segments at the same
 //! time, and the appender to a segment that was away when its epoch began.
 
+use std::time::Instant;
+
 use proto::convert::promise_outcome;
 use proto::{WireError, v1};
 use quorum::RequestContext;
 use quorum::segment::{Granted, PromiseRequest, StartProgress, StartRequest};
-use types::{Membership, SegmentId};
+use types::{Lsn, Membership, SegmentId};
 
 use crate::channel::NodeClient;
 use crate::error::within;
@@ -69,6 +71,36 @@ pub(crate) async fn join(
     segment: SegmentId,
     timeouts: &Timeouts,
 ) -> Result<StartProgress, CallError> {
+    start(
+        node,
+        promise_again(node, attachment, segment, timeouts).await?,
+        timeouts,
+    )
+    .await
+}
+
+/// Like [`join`], and waits until the segment has started.
+pub(crate) async fn join_and_wait(
+    node: &NodeClient,
+    attachment: &Attachment,
+    segment: SegmentId,
+    timeouts: &Timeouts,
+) -> Result<(), CallError> {
+    start_and_wait(
+        node,
+        promise_again(node, attachment, segment, timeouts).await?,
+        timeouts,
+    )
+    .await
+}
+
+/// Gets the segment's promise for the attachment's epoch. Returns the Start that follows.
+async fn promise_again(
+    node: &NodeClient,
+    attachment: &Attachment,
+    segment: SegmentId,
+    timeouts: &Timeouts,
+) -> Result<StartRequest, CallError> {
     let context = attachment.context(segment);
     let promised = PromiseRequest {
         context,
@@ -77,11 +109,31 @@ pub(crate) async fn join(
         force: true,
     };
     promise(node, promised, timeouts).await?;
-    let started = StartRequest {
+    Ok(StartRequest {
         context,
         history: attachment.history.clone(),
         base: attachment.base,
         membership: attachment.membership.clone(),
-    };
-    start(node, started, timeouts).await
+    })
+}
+
+/// Repeats a Start until the segment has started, as long as its log grows.
+pub(crate) async fn start_and_wait(
+    node: &NodeClient,
+    request: StartRequest,
+    timeouts: &Timeouts,
+) -> Result<(), CallError> {
+    let (mut scl, mut since) = (Lsn::INVALID, Instant::now());
+    while since.elapsed() < timeouts.stall {
+        let progress = start(node, request.clone(), timeouts).await?;
+        if progress.started {
+            return Ok(());
+        }
+        if progress.scl > scl {
+            (scl, since) = (progress.scl, Instant::now());
+        }
+    }
+    Err(CallError::Broken(format!(
+        "its log stays at {scl}, and does not catch up with its peers"
+    )))
 }

@@ -32,6 +32,8 @@ pub struct KeptAt {
     pub outcome: Result<(), CallError>,
     /// The segment no longer has the position, and never will again.
     pub is_lost: bool,
+    /// Whether the segment knows a later membership than the keeper.
+    pub has_later_membership: bool,
 }
 
 impl PositionKeeper {
@@ -44,7 +46,7 @@ impl PositionKeeper {
         attachment: Attachment,
         transport: &Transport,
     ) -> Result<PositionKeeper, ConfigError> {
-        let members = attachment.membership.members.iter();
+        let members = attachment.membership.all_members();
         let nodes = members
             .map(|member| NodeClient::new(&member.address, transport))
             .collect::<Result<Vec<_>, ConfigError>>()?;
@@ -74,21 +76,52 @@ impl PositionKeeper {
         self.ask_all(lsn, true).await
     }
 
+    /// Returns the number of segments that keep the position, for the share that has the fewest.
+    pub fn holds(&self, answers: &[KeptAt]) -> u32 {
+        let holds = |of_share: Vec<&KeptAt>| {
+            of_share
+                .iter()
+                .map(|answer| u32::from(answer.outcome.is_ok()))
+                .sum()
+        };
+        self.by_share(answers).map(holds).min().unwrap_or(0)
+    }
+
+    /// Whether no holder of some share keeps the position, and one of them has lost it. Silent ones may still have it.
+    pub fn is_lost(&self, answers: &[KeptAt]) -> bool {
+        self.by_share(answers).any(|of_share| {
+            of_share.iter().any(|answer| answer.is_lost)
+                && of_share.iter().all(|answer| answer.outcome.is_err())
+        })
+    }
+
+    fn by_share<'a>(&self, answers: &'a [KeptAt]) -> impl Iterator<Item = Vec<&'a KeptAt>> {
+        let shares = self.attachment.membership.shares().into_iter();
+        shares.map(|share| {
+            answers
+                .iter()
+                .filter(|answer| answer.member.share.covers(share))
+                .collect()
+        })
+    }
+
     async fn ask_all(&self, lsn: Lsn, only_pages: bool) -> Vec<KeptAt> {
-        let members = self.attachment.membership.members.iter().zip(&self.nodes);
+        let members = self.attachment.membership.all_members().zip(&self.nodes);
         join_all(members.map(async |(member, node)| {
             let mut is_lost = false;
             let outcome = self.ask(member, node, lsn, only_pages, &mut is_lost).await;
-            let member = member.clone();
+            let known = self.attachment.membership.version;
             KeptAt {
-                member,
-                outcome,
+                member: member.clone(),
+                has_later_membership: outcome.as_ref().is_ok_and(|version| *version > known),
+                outcome: outcome.map(drop),
                 is_lost,
             }
         }))
         .await
     }
 
+    /// Returns the version of the segment's membership.
     async fn ask(
         &self,
         member: &SegmentMember,
@@ -96,7 +129,7 @@ impl PositionKeeper {
         lsn: Lsn,
         only_pages: bool,
         is_lost: &mut bool,
-    ) -> Result<(), CallError> {
+    ) -> Result<u64, CallError> {
         let request = v1::KeepReadableRequest {
             context: Some(self.attachment.context(member.segment).into()),
             lsn: lsn.0,
@@ -105,8 +138,8 @@ impl PositionKeeper {
         };
         let reply = within(PATIENCE, node.pages().keep_readable(request)).await?;
         *is_lost = reply.is_lost;
-        reply
-            .refused
-            .map_or(Ok(()), |refused| Err(CallError::refusal(refused)))
+        reply.refused.map_or(Ok(reply.membership_version), |refused| {
+            Err(CallError::refusal(refused))
+        })
     }
 }

@@ -12,6 +12,7 @@
 //! * [`renew_volume`]: gets a later epoch for the writer that holds the volume
 //! * [`Appender`]: appends the log under that epoch
 //! * [`Healer`], [`Maintenance`]: replace members under that epoch
+//! * [`split_volume`], [`LocatedVolume::shares`]: divide its pages into shares, and show their holders
 //! * [`RebuildPlan`]: gives a volume that has only three members left a write quorum again
 //! * [`update_slots`]: changes the volume's replication slots under that epoch
 //! * [`VolumeValues`]: loads and saves its configuration and statistics
@@ -36,6 +37,7 @@ mod delete;
 mod error;
 mod heal;
 mod health;
+mod hold;
 mod import;
 mod import_pace;
 mod join;
@@ -53,7 +55,9 @@ mod record;
 mod rename;
 mod restore;
 mod restore_nodes;
+mod shares;
 mod slots;
+mod split;
 mod state;
 mod status;
 mod succession;
@@ -72,33 +76,40 @@ pub use clone::{
 };
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use copies::{Copies, is_complete_copy};
-pub use create::{CreateError, choose_nodes, create_drill_volume, create_volume};
+pub use create::{
+    CreateError, choose_membership, choose_nodes, create_drill_volume, create_volume,
+    create_volume_with_shares,
+};
 pub use delete::{DeleteError, Deleted, delete_volume, running_writer};
 pub use error::CallError;
 pub use heal::{
     CopyProgress, Healer, HealingEvent, HealingProgress, Maintenance, candidates, order_replacement,
-    rank_nodes,
+    order_split, rank_nodes, rank_successors,
 };
 pub use health::{NodeHealth, ServerCredentials};
+pub use hold::HeldReadPoint;
 pub use import::{ImportError, Imported, Source, import_base};
 pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
 pub use log_end::{LogEnd, observe_log_end};
 pub use name_lock::{NameLockError, with_name_lock};
 pub use node_watch::{NodeWatch, further_addresses};
-pub use observe::{HeldReadPoint, ObserveError, observe_volume};
+pub use observe::{ObserveError, observe_volume};
 pub use pages::{
     PageContent, PageError, PageReader, PageRequest, Pages, ReadStats, SlruRequest, UnchangedRequest,
 };
 pub use probe::{NodeReport, probe};
 pub use proto::convert::{RestoreRequest, RestoreStep};
+pub use quorum::writer::heal::{SplitObstacle, SplitStep};
 pub use quorum::writer::{Attachment, Fenced};
 pub use rebuild::{RebuildFailure, RebuildPlan};
 pub use record::{RecordError, save_record, set_quota};
 pub use rename::{RenameError, Renamed, current_name, last_renaming, rename_volume};
 pub use restore::{Restore, RestoreError};
 pub use restore_nodes::{RestoreNodesError, choose_restore_nodes};
+pub use shares::ShareStatus;
 pub use slots::{DurableSlots, SlotsError, update_slots};
+pub use split::{SplitError, SplitPlan, locate_with_spares, split_volume};
 pub use state::{
     ImageEvent, ImageReader, StateError, WalChunk, WalReader, compute_image, control_file, read_wal,
     redo_point,

@@ -17,6 +17,7 @@ use types::{Membership, SegmentId, SegmentMember, VolumeId, VolumeName};
 use crate::channel::NodeClient;
 use crate::create::MEMBERS;
 use crate::probe::{GRACE, WaitFor, probe_nodes, status};
+use crate::shares::ShareStatus;
 use crate::{
     CallError, ClientConfig, ConfigError, NodeReport, NodeStatus, SegmentStatus, VolumeList, current_name,
 };
@@ -121,9 +122,20 @@ impl LocatedVolume {
         self.reports.iter().find_map(|report| report.segment(segment))
     }
 
-    /// Returns the members that have answered, each with the address at which it did.
+    /// Returns the voters that have answered, each with the address at which it did.
     pub fn members(&self) -> impl Iterator<Item = (&str, &SegmentStatus)> {
-        self.membership.members.iter().filter_map(|member| {
+        self.holders()
+            .filter(|(_, status)| self.membership.is_voter(status.segment))
+    }
+
+    /// Returns the state of each share.
+    pub fn shares(&self) -> Vec<ShareStatus> {
+        ShareStatus::all(&self.membership, |segment| self.status(segment))
+    }
+
+    /// Like [`LocatedVolume::members`], with the page members.
+    pub fn holders(&self) -> impl Iterator<Item = (&str, &SegmentStatus)> {
+        self.membership.all_members().filter_map(|member| {
             self.reports
                 .iter()
                 .find_map(|report| Some((report.address.as_str(), report.segment(member.segment)?)))
@@ -144,7 +156,7 @@ impl LocatedVolume {
     /// Whether the creation of the volume was interrupted: all members' nodes answer, no segment can have content, and a
     /// member lacks the membership.
     pub(crate) fn is_unfinished(&self) -> bool {
-        let members = || self.membership.members.iter();
+        let members = || self.membership.all_members();
         let is_assigned = |member: &SegmentMember| {
             let known = self
                 .status(member.segment)
@@ -331,7 +343,7 @@ impl Search {
     }
 
     fn missing(&self) -> impl Iterator<Item = &SegmentMember> {
-        let members = self.highest.iter().flat_map(|membership| &membership.members);
+        let members = self.highest.iter().flat_map(Membership::all_members);
         members.filter(|member| self.status(member.segment).is_none())
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use types::Membership;
+
 use crate::channel::NodeClient;
 use crate::probe::{WaitFor, probe_nodes};
 use crate::volumes::by_volume;
@@ -45,14 +47,12 @@ impl NodeWatch {
 /// Returns the addresses of members that are in none of these reports, and have not been queried.
 pub fn further_addresses(reports: &[NodeReport]) -> Vec<String> {
     let memberships = by_volume(reports).into_values().filter_map(highest_membership);
-    let elsewhere = memberships
-        .flat_map(|membership| &membership.members)
-        .filter(|member| {
-            reports.iter().all(|report| report.address != member.address)
-                && reports
-                    .iter()
-                    .all(|report| report.segment(member.segment).is_none())
-        });
+    let elsewhere = memberships.flat_map(Membership::all_members).filter(|member| {
+        reports.iter().all(|report| report.address != member.address)
+            && reports
+                .iter()
+                .all(|report| report.segment(member.segment).is_none())
+    });
     Vec::from_iter(BTreeSet::from_iter(
         elsewhere.map(|member| member.address.clone()),
     ))

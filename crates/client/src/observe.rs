@@ -1,19 +1,11 @@
 //! Reads a volume without taking it, under the epoch that its writer has started, or had started when it stopped.
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
-use proto::v1;
 use quorum::QuorumSet;
-use tonic::Streaming;
-use types::{ComputeId, Lsn, Owner, SegmentMember, Way};
+use types::{ComputeId, Lsn, Owner, Way};
 
-use crate::channel::NodeClient;
-use crate::error::within;
 use crate::locate::locate;
 use crate::probe::WaitFor;
-use crate::{
-    Attachment, CallError, ClientConfig, ConfigError, LocateError, SegmentStatus, Timeouts, Transport,
-};
+use crate::{Attachment, ClientConfig, ConfigError, LocateError, SegmentStatus};
 
 /// Why a volume cannot be read.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -61,12 +53,12 @@ pub async fn observe_volume(config: &ClientConfig) -> Result<Attachment, Observe
     if !is_enough {
         return Err(few());
     }
-    for member in &mut membership.members {
-        if let Some((address, _)) = members
-            .iter()
-            .find(|(_, status)| status.segment == member.segment)
+    for member in membership.all_members_mut() {
+        if let Some((address, _)) = located
+            .holders()
+            .find(|(_, status)| status.segment == member.segment && status.membership.is_some())
         {
-            (*address).clone_into(&mut member.address);
+            address.clone_into(&mut member.address);
         }
     }
     Ok(Attachment {
@@ -102,73 +94,5 @@ fn nobody() -> Owner {
     Owner {
         compute: ComputeId(uuid::Uuid::nil()),
         description: "nobody".to_owned(),
-    }
-}
-
-/// Segments that keep everything readable at an LSN until this is dropped.
-pub struct HeldReadPoint {
-    holders: Vec<(SegmentMember, Streaming<v1::HeldReadPoint>)>,
-}
-
-impl HeldReadPoint {
-    /// Asks all segments to hold an LSN.
-    ///
-    /// # Errors
-    /// If none of them can.
-    pub async fn hold(
-        attachment: &Attachment,
-        lsn: Lsn,
-        transport: &Transport,
-    ) -> Result<HeldReadPoint, ObserveError> {
-        let mut asked = FuturesUnordered::new();
-        for member in &attachment.membership.members {
-            let node = NodeClient::new(&member.address, transport)?;
-            asked.push(async move {
-                (
-                    member,
-                    hold_at(&node, attachment, member, lsn, &transport.timeouts).await,
-                )
-            });
-        }
-        let mut holders = Vec::new();
-        let mut failures = Vec::new();
-        while let Some((member, answer)) = asked.next().await {
-            match answer {
-                Ok(stream) => holders.push((member.clone(), stream)),
-                Err(error) => failures.push(format!("{} ({}) {error}", member.node, member.address)),
-            }
-        }
-        if holders.is_empty() {
-            return Err(ObserveError::NotHeld { lsn, failures });
-        }
-        Ok(HeldReadPoint { holders })
-    }
-
-    /// Returns the segments that hold the LSN.
-    pub fn members(&self) -> impl Iterator<Item = &SegmentMember> {
-        self.holders.iter().map(|(member, _)| member)
-    }
-}
-
-async fn hold_at(
-    node: &NodeClient,
-    attachment: &Attachment,
-    member: &SegmentMember,
-    lsn: Lsn,
-    timeouts: &Timeouts,
-) -> Result<Streaming<v1::HeldReadPoint>, CallError> {
-    let request = v1::HoldReadPointRequest {
-        context: Some(attachment.context(member.segment).into()),
-        lsn: lsn.0,
-    };
-    let patience = timeouts.connect + timeouts.request;
-    let mut answers = within(patience, node.pages().hold_read_point(request)).await?;
-    let first = tokio::time::timeout(patience, answers.message())
-        .await
-        .map_err(|_| CallError::TimedOut(patience))??
-        .ok_or_else(|| CallError::Broken("the hold ended immediately".to_owned()))?;
-    match first.refused {
-        Some(refused) => Err(CallError::refusal(refused)),
-        None => Ok(answers),
     }
 }

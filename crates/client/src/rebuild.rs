@@ -1,18 +1,17 @@
 //! Carries the messages of a rebuild. The rules are in `quorum::writer::rebuild`.
 
-use std::time::Instant;
-
 use proto::v1;
-use quorum::segment::{CreateRequest, SegmentState, StartRequest};
+use quorum::segment::{CreateRequest, SegmentState};
 use quorum::slots::SavedSlots;
 use quorum::values::{SavedValue, ValueName};
 use quorum::writer::heal::Candidate;
 use quorum::writer::number_to_pass;
 use quorum::writer::rebuild::{Rebuild, RebuildError, RebuildMembers, Stage, place, survivors};
-use types::{Lsn, Membership, NodeName, SegmentMember, Way};
+use types::{Membership, NodeName, SegmentMember, Share, Way};
 use uuid::Uuid;
 
 use crate::channel::NodeClient;
+use crate::heal::candidates_for_shares;
 use crate::take::Roster;
 use crate::{
     CallError, ConfigError, LocatedVolume, NodeAdmin, SegmentStatus, Timeouts, Transport, candidates, join,
@@ -34,6 +33,8 @@ pub enum RebuildFailure {
         "none of the remaining members has the volume's pages; bring another node back, or restore from the archive"
     )]
     NoPages,
+    #[error("no holder of share {0} is left; bring one of its nodes back, or restore from the archive")]
+    LostShare(Share),
     #[error(
         "a rebuild needs three spare or empty nodes, but found {0}; start them, and add them to the list of nodes"
     )]
@@ -68,7 +69,11 @@ impl RebuildPlan<'_> {
         {
             return Err(RebuildFailure::TooNew(status.node.clone()));
         }
-        let targets = place(&old, &survivors, &candidates(&located.reports));
+        let candidates = match old.has_shares() {
+            true => candidates_for_shares(&located.reports),
+            false => candidates(&located.reports),
+        };
+        let targets = place(&old, &survivors, &candidates);
         let plan = RebuildPlan {
             located,
             old,
@@ -80,6 +85,9 @@ impl RebuildPlan<'_> {
         }
         if !plan.statuses().any(|status| status.indexed_lsn.is_valid()) {
             return Err(RebuildFailure::NoPages);
+        }
+        if let Some(lost) = located.shares().into_iter().find(|share| share.zones == 0) {
+            return Err(RebuildFailure::LostShare(lost.share));
         }
         if plan.targets.len() < plan.survivors.len() {
             return Err(RebuildFailure::TooFewNodes(plan.targets.len()));
@@ -113,7 +121,7 @@ impl RebuildPlan<'_> {
                     rebuild.on_promise(granted.map_err(failed)?)?;
                     continue;
                 }
-                Stage::Start => start(&node, takeover.start_request(segment), timeouts).await,
+                Stage::Start => join::start_and_wait(&node, takeover.start_request(segment), timeouts).await,
                 Stage::LoadSlots => newest.load(node, context.into(), timeouts).await,
                 Stage::SaveSlots => newest.save(node, context.into(), timeouts).await,
                 Stage::ChangeMembership => join::change_membership(&node, context, &membership, timeouts)
@@ -169,6 +177,7 @@ impl RebuildPlan<'_> {
                 az,
                 address,
                 way: Way::Stays,
+                share: Share::WHOLE,
             });
         }
         Ok(members)
@@ -230,21 +239,4 @@ fn failure_of(node: &NodeName) -> impl Fn(CallError) -> RebuildFailure {
         node: node.clone(),
         error,
     }
-}
-
-/// Repeats a Start until the segment has started, as long as its log grows.
-async fn start(node: &NodeClient, request: StartRequest, timeouts: &Timeouts) -> Result<(), CallError> {
-    let (mut scl, mut since) = (Lsn::INVALID, Instant::now());
-    while since.elapsed() < timeouts.stall {
-        let progress = join::start(node, request.clone(), timeouts).await?;
-        if progress.started {
-            return Ok(());
-        }
-        if progress.scl > scl {
-            (scl, since) = (progress.scl, Instant::now());
-        }
-    }
-    Err(CallError::Broken(format!(
-        "its log stays at {scl}, and does not catch up with its peers"
-    )))
 }

@@ -58,7 +58,7 @@ pub async fn rename_volume(
     }
     let renaming = &next_renaming(located, name);
     let mut calls = Vec::new();
-    for (address, status) in located.members() {
+    for (address, status) in located.holders() {
         let admin = NodeAdmin::new(address, transport)?;
         calls.push(async move {
             (
@@ -79,8 +79,7 @@ pub async fn rename_volume(
     }
     let remaining = located
         .membership
-        .members
-        .iter()
+        .all_members()
         .filter(|member| !renamed.contains(&member.segment));
     Ok(Renamed {
         former_name: renaming.former_name.clone(),

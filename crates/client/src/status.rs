@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use proto::convert::{history_from_wire, optional_epoch, uuid_from_wire};
+use proto::convert::{history_from_wire, optional_epoch, share_from_wire, uuid_from_wire};
 use proto::{WireError, v1};
 use quorum::quota::QuotaReport;
 use quorum::segment::{ANY_CLUSTER, Holder, SegmentState};
 use quorum::values::DatabaseRecord;
 use types::{
     ArchiveReport, AzName, Base, ClusterFacts, Epoch, History, Lsn, Membership, NodeName, Owner, Renaming,
-    SegmentId, VolumeId, VolumeName,
+    SegmentId, Share, VolumeId, VolumeName,
 };
 
 /// A node's answer to Status.
@@ -28,6 +28,8 @@ pub struct NodeStatus {
     pub volume_count: Option<u64>,
     /// Whether its settings name an archive. `None` for a node of 0.1.0.
     pub has_archive: Option<bool>,
+    /// The size of the largest segment that it would take. `None` for a node that does not know shares.
+    pub room_bytes: Option<u64>,
 }
 
 impl NodeStatus {
@@ -100,6 +102,10 @@ pub struct SegmentStatus {
     pub record: Option<DatabaseRecord>,
     /// It may be outdated: see [`crate::LocatedVolume::quota`].
     pub quota: Option<QuotaReport>,
+    /// The share of its page store. `None` if that is missing or damaged, or the segment is closed.
+    pub share: Option<Share>,
+    /// Whether the page store has yet to delete pages that it has given up.
+    pub is_narrowing: bool,
     pub counters: SegmentCounters,
 }
 
@@ -139,6 +145,7 @@ impl TryFrom<v1::StatusReply> for NodeStatus {
             has_other_volumes: wire.has_other_volumes,
             volume_count: wire.volume_count,
             has_archive: wire.has_archive,
+            room_bytes: wire.room_bytes,
         })
     }
 }
@@ -196,6 +203,8 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             is_archive_exempt: wire.is_archive_exempt,
             record: wire.record.map(Into::into),
             quota: wire.quota.map(Into::into),
+            share: wire.share.map(share_from_wire).transpose()?,
+            is_narrowing: wire.is_narrowing,
             counters: SegmentCounters {
                 log_bytes: wire.log_bytes,
                 page_store_bytes: wire.page_store_bytes,

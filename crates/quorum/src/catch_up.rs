@@ -75,13 +75,19 @@ impl SegmentMachine {
     /// Returns the range that `peer` has and that is missing from this log. During a Start, this is everything up to
     /// the epoch's start. Otherwise it is only what is durable, because the rest comes from the writer.
     pub fn wanted_from(&self, peer: &PeerReport) -> Option<PullRange> {
+        self.wanted_through(peer, Lsn::INVALID)
+    }
+
+    /// Like [`Self::wanted_from`], and also the log up to `demand` that is not known to be durable. After a writer's death, the only holder
+    /// of a share may lack such log. The records are those that the writer would have sent.
+    pub fn wanted_through(&self, peer: &PeerReport, demand: Lsn) -> Option<PullRange> {
         let meta = self.meta();
         if self.is_frozen() || self.trouble().is_some() || meta.base.is_none() {
             return None;
         }
         let (history, bound) = match &meta.starting {
             Some(target) => (&target.history, target.start_lsn()),
-            None => (&meta.history, peer.vdl),
+            None => (&meta.history, peer.vdl.max(demand)),
         };
         let until = bound.min(peer.scl).min(history.common_end(&peer.history));
         (until > self.scl()).then(|| PullRange {

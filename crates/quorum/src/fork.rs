@@ -8,11 +8,15 @@
 //! in a takeover. It contains everything that was acknowledged before the first offer: a write quorum has that, no Start
 //! cuts it, and a write quorum has made offers. The clone's segments begin as segments that have accepted a Start.
 
+use std::cmp::Reverse;
+
 use types::{
-    Base, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, SegmentId, SegmentMember, VolumeId, Way,
+    Base, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, SegmentId, SegmentMember, Share, VolumeId,
+    Way,
 };
 
 use crate::segment::{Assignment, CompleteBase, Granted, SegmentMeta, StartTarget};
+use crate::shares::{SAFE_ZONES, best_of_each_zone};
 use crate::writer::{ChooseError, ChosenLog, choose_log};
 use crate::{QuorumSet, write_quorum};
 
@@ -59,6 +63,8 @@ pub struct Fork {
 pub enum ForkError {
     #[error("a clone needs four of the volume's six segments, with their pages and a recent log")]
     NoQuorum,
+    #[error("a clone needs the pages of share {0} in two zones, with a recent log")]
+    TooFewHolders(Share),
     #[error("the volume has no content yet")]
     Empty,
     #[error("{until} is no longer kept: the oldest possible LSN is {oldest}")]
@@ -95,11 +101,17 @@ impl Fork {
         if !QuorumSet::of(membership).is_write_quorum(|segment| offer_of(segment).is_some()) {
             return Err(ForkError::NoQuorum);
         }
+        // Page members take part, because their pages may be ahead of the voters' offers.
         let logs = offers.iter().map(|offer| (offer.original, &offer.log));
         let log = choose_log(logs)?.ok_or(ForkError::Empty)?;
         let sets = [Way::Joins, Way::Leaves].map(|other| {
-            let members = membership.members.iter().filter(|member| member.way != other);
-            Seats(members.map(|member| (member, offer_of(member.segment))).collect())
+            let mut set = membership.clone();
+            set.members.retain(|member| member.way != other);
+            let offers = set
+                .all_members()
+                .filter_map(|member| offer_of(member.segment))
+                .collect();
+            Seats { set, offers }
         });
         let lsn = match until {
             Some(until) => round_down(until, &log, &sets, offers)?,
@@ -113,20 +125,27 @@ impl Fork {
                 && lsn.bytes_since(offer.reach(&history)) <= MAX_LAG_BYTES
                 && (offer.has_pages_for(lsn) || (offer.pages_at.is_none() && until.is_none()))
         };
+        let sets = sets.map(|seats| seats.only(can_take_part));
         let seats = sets
-            .into_iter()
-            .map(|seats| seats.only(can_take_part))
-            .filter(|seats| seats.oldest_pages().is_some())
+            .iter()
+            .filter(|seats| seats.oldest_pages().is_ok())
             .filter(|seats| seats.offers().any(|offer| offer.reach(&history) == lsn))
             .max_by_key(|seats| seats.offers().filter(|offer| offer.has_pages_for(lsn)).count())
-            .ok_or(ForkError::NoQuorum)?;
-        let members = seats.0.iter().map(|&(member, offer)| SegmentMember {
-            segment: offer.map_or_else(&mut absent, |offer| offer.segment),
-            way: Way::Stays,
-            ..member.clone()
-        });
+            .ok_or_else(|| sets[0].oldest_pages().err().unwrap_or(ForkError::NoQuorum))?;
+        let mut membership = Membership {
+            page_members: seats.set.page_members.clone(),
+            share_count: seats.set.share_count,
+            ..Membership::first(seats.set.members.clone())
+        };
+        for member in &mut membership.members {
+            member.way = Way::Stays;
+        }
+        for member in membership.all_members_mut() {
+            let offer = seats.offer_of(member.segment);
+            member.segment = offer.map_or_else(&mut absent, |offer| offer.segment);
+        }
         Ok(Fork {
-            membership: Membership::first(members.collect()),
+            membership,
             shortest_log: seats
                 .offers()
                 .map(|offer| offer.reach(&history))
@@ -146,7 +165,10 @@ impl Fork {
         let (last, inherited) = self.history.entries().split_last()?;
         let scl = offer.reach(&self.history);
         let fits = last.epoch.writer == assignment.volume.0
-            && self.membership.member(offer.segment).is_some()
+            && self.membership.member(offer.segment).is_some_and(|new| {
+                let original = offer.log.membership.member(offer.original);
+                original.is_none_or(|original| original.share.covers(new.share))
+            })
             && (offer.log.base?.lsn..=last.start_lsn).contains(&scl)
             && offer.pages_at.is_none_or(|at| at <= scl);
         let mut facts = offer.log.facts?;
@@ -173,36 +195,55 @@ impl Fork {
     }
 }
 
-/// One set of the original's membership, with its members' offers.
-struct Seats<'a>(Vec<(&'a SegmentMember, Option<&'a Offer>)>);
+/// One set of the original's voters and its page members, with their offers.
+struct Seats<'a> {
+    set: Membership,
+    offers: Vec<&'a Offer>,
+}
 
 impl Seats<'_> {
     fn offers(&self) -> impl Iterator<Item = &Offer> {
-        self.0.iter().filter_map(|(_, offer)| *offer)
+        self.offers.iter().copied()
+    }
+
+    fn offer_of(&self, original: SegmentId) -> Option<&Offer> {
+        self.offers().find(|offer| offer.original == original)
     }
 
     fn only(mut self, is_kept: impl Fn(&Offer) -> bool) -> Self {
-        for (_, offer) in &mut self.0 {
-            *offer = offer.filter(|offer| is_kept(offer));
-        }
+        self.offers.retain(|offer| is_kept(offer));
         self
     }
 
-    /// Returns the lowest LSN for which a write quorum has pages.
-    fn oldest_pages(&self) -> Option<Lsn> {
-        let mut positions: Vec<Lsn> = self.offers().filter_map(|offer| offer.pages_at).collect();
+    /// Returns the lowest LSN for which a write quorum has pages, and two zones have those of each share.
+    fn oldest_pages(&self) -> Result<Lsn, ForkError> {
+        let pages_at = |member: &SegmentMember| self.offer_of(member.segment)?.pages_at;
+        let mut positions: Vec<Lsn> = self.set.members.iter().filter_map(pages_at).collect();
         positions.sort_unstable();
-        positions.get(write_quorum(self.0.len()) - 1).copied()
+        let of_voters = positions.get(write_quorum(self.set.members.len()) - 1);
+        let mut oldest = *of_voters.ok_or(ForkError::NoQuorum)?;
+        for share in self.set.shares().into_iter().filter(|share| !share.is_whole()) {
+            let of_zones = best_of_each_zone(&self.set, share, |member| pages_at(member).map(Reverse));
+            let Reverse(at) = of_zones
+                .get(SAFE_ZONES - 1)
+                .ok_or(ForkError::TooFewHolders(share))?;
+            oldest = oldest.max(*at);
+        }
+        Ok(oldest)
     }
 }
 
 /// Returns the end of the chosen log's last record at or below `until`.
-fn round_down(until: Lsn, log: &ChosenLog, sets: &[Seats<'_>], offers: &[Offer]) -> Result<Lsn, ForkError> {
-    let oldest = sets
-        .iter()
-        .filter_map(Seats::oldest_pages)
-        .min()
-        .ok_or(ForkError::NoQuorum)?;
+fn round_down(
+    until: Lsn,
+    log: &ChosenLog,
+    sets: &[Seats<'_>; 2],
+    offers: &[Offer],
+) -> Result<Lsn, ForkError> {
+    let oldest = match sets.each_ref().map(Seats::oldest_pages) {
+        [Ok(old), Ok(new)] => old.min(new),
+        [old, new] => old.or(new)?,
+    };
     if until < oldest {
         return Err(ForkError::TooOld { until, oldest });
     }

@@ -1,6 +1,7 @@
 //! The quorum's rules without I/O. Messages go in and commands come out; there is no clock, no socket and no thread.
 //!
 //! * [`quorum_set`]: how many segments form a quorum, for any membership and for two at the same time
+//! * [`shares`]: how many zones have each page, and which log they need
 //! * [`segment`]: what a segment may promise, start and append, and what it must persist before it answers
 //! * [`catch_up`]: which part of a peer's log a segment may take over
 //! * [`writer`]: how a writer takes a volume: promises, the choice of the log, starts
@@ -20,6 +21,7 @@ pub mod quorum_set;
 pub mod quota;
 mod refusal;
 pub mod segment;
+pub mod shares;
 pub mod slots;
 pub mod succession;
 pub mod values;

@@ -149,6 +149,7 @@ mod tests {
                 az: AzName(zone.into()),
                 address: String::new(),
                 way: Way::Stays,
+                share: types::Share::WHOLE,
             };
             let members: Vec<SegmentMember> = ('a'..).zip(zones.chars()).map(member).collect();
             let quorum = QuorumSet::new(members.iter().map(|member| member.segment));

@@ -10,7 +10,7 @@ use quorum::writer::choose_log;
 use quorum::{Monotonic, Refusal, Refused, RequestContext};
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    SegmentId, SegmentMember, VolumeId, Way,
+    SegmentId, SegmentMember, Share, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -88,6 +88,7 @@ fn six_segments() -> Vec<Segment> {
         az: AzName("az1".into()),
         address: String::new(),
         way: Way::Stays,
+        share: Share::WHOLE,
     };
     let membership = Membership::first((1..=6).map(member).collect());
     let segment = |index| {

@@ -5,11 +5,12 @@
 //!     ▲          │ (joint: two sets)                     the new set: all that do not leave
 //!     └──────────┘
 //! ```
+//! Six members vote. A volume with more than two shares also has page members, which get the log and never vote.
 //! The rules for changes are in `quorum::writer::heal`.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AzName, Epoch, NodeName, SegmentId};
+use crate::{AzName, Epoch, NodeName, SegmentId, Share, ShareCount};
 
 /// The part that a member has in a change of the membership.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
@@ -41,8 +42,12 @@ pub struct SegmentMember {
     pub az: AzName,
     /// `host:port` of the node's gRPC endpoint.
     pub address: String,
+    /// A page member joins until it has its pages, and leaves when it waits for its successor to have them.
     #[serde(default)]
     pub way: Way,
+    /// The pages that it must have.
+    #[serde(default, skip_serializing_if = "Share::is_whole")]
+    pub share: Share,
 }
 
 impl SegmentMember {
@@ -54,6 +59,7 @@ impl SegmentMember {
             az: AzName("unknown".to_owned()),
             address: address.to_owned(),
             way: Way::Stays,
+            share: Share::WHOLE,
         }
     }
 
@@ -75,7 +81,14 @@ pub struct Membership {
     /// has met, so two nodes that disagree about an address end up with the same one.
     #[serde(default)]
     pub address_revision: u64,
+    /// The voters.
     pub members: Vec<SegmentMember>,
+    /// The other holders of shares. They count in no quorum.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub page_members: Vec<SegmentMember>,
+    /// Wider shares are split until there are this many.
+    #[serde(default)]
+    pub share_count: ShareCount,
 }
 
 impl Membership {
@@ -86,7 +99,33 @@ impl Membership {
             version: 1,
             address_revision: 0,
             members,
+            page_members: Vec::new(),
+            share_count: ShareCount::ONE,
         }
+    }
+
+    /// Returns the initial membership of a volume with shares. Each zone lists one member for each share, and the first two vote.
+    ///
+    /// # Panics
+    /// If a zone has another number of members, or there is only one share.
+    pub fn with_shares(zones: Vec<Vec<SegmentMember>>, share_count: ShareCount) -> Membership {
+        let mut membership = Membership {
+            share_count,
+            ..Membership::first(Vec::new())
+        };
+        for mut zone in zones {
+            assert_eq!(
+                zone.len(),
+                share_count.get() as usize,
+                "one member for each share"
+            );
+            for (member, share) in zone.iter_mut().zip(share_count.shares()) {
+                member.share = share;
+            }
+            membership.page_members.extend(zone.split_off(2));
+            membership.members.extend(zone);
+        }
+        membership
     }
 
     /// Returns the position in the order of memberships. Of two, the higher one counts.
@@ -118,14 +157,70 @@ impl Membership {
         self.members.iter().filter(|member| member.way != Way::Leaves)
     }
 
+    /// Returns the voters, and then the page members.
+    pub fn all_members(&self) -> impl Iterator<Item = &SegmentMember> + Clone {
+        self.members.iter().chain(&self.page_members)
+    }
+
+    /// Like [`Membership::all_members`].
+    pub fn all_members_mut(&mut self) -> impl Iterator<Item = &mut SegmentMember> {
+        self.members.iter_mut().chain(&mut self.page_members)
+    }
+
+    /// Finds a voter or a page member.
     pub fn member(&self, segment: SegmentId) -> Option<&SegmentMember> {
-        self.members.iter().find(|member| member.segment == segment)
+        self.all_members().find(|member| member.segment == segment)
+    }
+
+    pub fn is_voter(&self, segment: SegmentId) -> bool {
+        self.members.iter().any(|member| member.segment == segment)
+    }
+
+    pub fn is_page_member(&self, segment: SegmentId) -> bool {
+        self.page_members.iter().any(|member| member.segment == segment)
+    }
+
+    /// Whether the pages are divided. Releases that do not know shares must keep away from such a volume.
+    pub fn has_shares(&self) -> bool {
+        self.share_count > ShareCount::ONE
+    }
+
+    /// Returns the shares, so that each page is in one of them and each member has all or none of a share. A share that is being split
+    /// counts as its halves.
+    pub fn shares(&self) -> Vec<Share> {
+        let (mut shares, mut open) = (Vec::new(), vec![Share::WHOLE]);
+        while let Some(share) = open.pop() {
+            let is_part = |member: &SegmentMember| member.share != share && share.covers(member.share);
+            match share.halves() {
+                Some(halves) if self.all_members().any(is_part) => open.extend(halves),
+                _ => shares.push(share),
+            }
+        }
+        shares.sort_by_key(|share| share.index());
+        shares
+    }
+
+    /// Returns the members that must have all pages of `share`.
+    pub fn holders(&self, share: Share) -> impl Iterator<Item = &SegmentMember> + Clone {
+        self.all_members()
+            .filter(move |member| member.share.covers(share))
+    }
+
+    /// Returns the widest share of any member.
+    pub fn widest_share(&self) -> Share {
+        let shares = self.all_members().map(|member| member.share);
+        shares.min().unwrap_or_default()
+    }
+
+    /// Whether a share has yet to be split.
+    pub fn is_splitting(&self) -> bool {
+        self.widest_share().count() < self.share_count
     }
 
     /// Whether both name the same segments, whatever their addresses.
     pub fn has_same_segments(&self, other: &Membership) -> bool {
         let segments = |membership: &Membership| -> Vec<SegmentId> {
-            membership.members.iter().map(|member| member.segment).collect()
+            membership.all_members().map(|member| member.segment).collect()
         };
         self.version == other.version && segments(self) == segments(other)
     }
@@ -135,7 +230,7 @@ impl Membership {
         let is_newer = self.has_same_segments(other) && other.address_revision > self.address_revision;
         if is_newer {
             self.address_revision = other.address_revision;
-            for member in &other.members {
+            for member in other.all_members() {
                 self.found(member.segment, &member.az, &member.address);
             }
         }
@@ -144,7 +239,7 @@ impl Membership {
 
     /// Notes where a member was found.
     pub fn found(&mut self, segment: SegmentId, az: &AzName, address: &str) {
-        if let Some(member) = self.members.iter_mut().find(|member| member.segment == segment) {
+        if let Some(member) = self.all_members_mut().find(|member| member.segment == segment) {
             member.az.clone_from(az);
             address.clone_into(&mut member.address);
         }
@@ -156,11 +251,11 @@ impl Membership {
     pub fn reconciled(&self, known: &Membership, found: impl Fn(SegmentId) -> bool) -> Membership {
         let mut reconciled = self.clone();
         reconciled.learn_addresses(known);
-        for member in self.members.iter().filter(|member| found(member.segment)) {
+        for member in self.all_members().filter(|member| found(member.segment)) {
             reconciled.found(member.segment, &member.az, &member.address);
         }
         let is_older = known.address_revision < self.address_revision;
-        if !is_older && self.has_same_segments(known) && reconciled.members != known.members {
+        if !is_older && self.has_same_segments(known) && reconciled.all_members().ne(known.all_members()) {
             reconciled.address_revision = known.address_revision.saturating_add(1);
         }
         reconciled
@@ -184,6 +279,7 @@ mod tests {
             az: AzName("az1".into()),
             address: address.into(),
             way: Way::Stays,
+            share: Share::WHOLE,
         };
         Membership {
             address_revision,

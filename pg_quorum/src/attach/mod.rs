@@ -278,7 +278,7 @@ fn adopt(pgdata: &Path, is_replica: bool) -> Result<()> {
 /// Returns the segments that SQL shows until the link worker knows more, so that a server that accepts connections
 /// always shows all of them.
 fn members(attachment: &Attachment) -> Vec<SegmentStatus> {
-    let members = attachment.membership.members.iter();
+    let members = attachment.membership.all_members();
     members
         .map(|member| SegmentStatus {
             node: member.node.to_string(),

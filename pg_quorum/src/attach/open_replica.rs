@@ -169,17 +169,20 @@ async fn keep_end_readable(config: &ClientConfig, compute: ComputeId) -> Result<
     }
 }
 
-/// Asks the nodes to keep the attachment's VDL readable. Returns what went wrong if none of them does.
+/// Asks the nodes to keep the attachment's VDL readable. Returns what went wrong if no holder of some share does.
 async fn keep_readable(keeper: &PositionKeeper) -> Option<Failure> {
     let answers = keeper.keep_readable(keeper.attachment().vdl).await;
-    if answers.iter().any(|answer| answer.outcome.is_ok()) {
+    if keeper.holds(&answers) > 0 {
         return None;
     }
-    let problems = answers.iter().map(|answer| {
-        let error = answer.outcome.as_ref().err().map(ToString::to_string);
-        let (node, address) = (&answer.member.node, &answer.member.address);
-        format!("{node} ({address}) {}", error.unwrap_or_default())
-    });
+    let problems = answers
+        .iter()
+        .filter(|answer| answer.outcome.is_err())
+        .map(|answer| {
+            let error = answer.outcome.as_ref().err().map(ToString::to_string);
+            let (node, address) = (&answer.member.node, &answer.member.address);
+            format!("{node} ({address}) {}", error.unwrap_or_default())
+        });
     Some(
         Failure::new("no storage node can keep the end of the volume readable")
             .detail(problems.collect::<Vec<_>>().join("\n"))
@@ -196,7 +199,7 @@ async fn keep_on(keeper: &PositionKeeper) {
         let is_refused = answers
             .iter()
             .any(|answer| matches!(answer.outcome, Err(CallError::Refused(_))));
-        if is_refused && answers.iter().all(|answer| answer.outcome.is_err()) {
+        if is_refused && keeper.holds(&answers) == 0 {
             return;
         }
     }

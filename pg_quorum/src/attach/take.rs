@@ -170,6 +170,7 @@ fn not_made(error: &CreateError) -> Failure {
         CreateError::Config(_) | CreateError::TooFewAddresses(_) => wrong_nodes(error),
         CreateError::NotReady(_)
         | CreateError::TooFewZones(_)
+        | CreateError::TooFewForShares { .. }
         | CreateError::SameNode(_)
         | CreateError::Exists(_) => Failure::new(format!("could not create the volume: {error}")).hint(
             "A new volume needs six running nodes. Check the nodes, and the addresses in pg_quorum.nodes.",

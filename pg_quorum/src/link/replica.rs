@@ -132,14 +132,10 @@ impl ReplicaLink {
         let position = self.state.vdl();
         let answers = self.keeper.keep_pages_readable(position).await;
         self.publish_status(&answers);
-        self.holds.send_replace(
-            answers
-                .iter()
-                .map(|answer| u32::from(answer.outcome.is_ok()))
-                .sum(),
-        );
+        self.holds.send_replace(self.keeper.holds(&answers));
+        let is_lost = self.keeper.is_lost(&answers);
         let has_news = |answer: &KeptAt| match &answer.outcome {
-            Ok(()) => false,
+            Ok(()) => answer.has_later_membership,
             Err(CallError::Refused(_)) if !answer.is_lost => true,
             Err(_) => self.looked.elapsed() >= LOOK_EVERY,
         };
@@ -147,9 +143,6 @@ impl ReplicaLink {
             self.looked = Instant::now();
             self.observe().await?;
         }
-        // A node without the position is not asked for pages, and silent nodes may still have it.
-        let is_lost = answers.iter().any(|answer| answer.is_lost)
-            && answers.iter().all(|answer| answer.outcome.is_err());
         self.lost_since = is_lost.then(|| self.lost_since.unwrap_or_else(Instant::now));
         if self
             .lost_since

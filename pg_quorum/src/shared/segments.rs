@@ -7,8 +7,8 @@ use types::{ArchiveReport, AzName, Lsn, Membership, SegmentId, Way};
 
 use super::text::SharedText;
 
-/// Six, and those that join.
-pub const MAX_SEGMENTS: usize = 6 + quorum::writer::heal::MAX_REPLACEMENTS;
+/// Three holders for each of 16 shares, and a successor for each of them.
+pub const MAX_SEGMENTS: usize = 2 * 3 * 16;
 /// A host name of 253 bytes, a colon, and a port.
 const MAX_ADDRESS_BYTES: usize = 259;
 

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorum::RequestContext;
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, ForkNumber, History, HistoryEntry, Lsn, Membership,
-    NodeName, Owner, PgMajor, RelFileNode, RelFork, SegmentId, SegmentMember, VolumeId, Way,
-    is_wal_segment_size,
+    NodeName, Owner, PgMajor, RelFileNode, RelFork, SegmentId, SegmentMember, Share, ShareCount, VolumeId,
+    Way, is_wal_segment_size,
 };
 use uuid::Uuid;
 
@@ -133,6 +133,26 @@ impl From<Owner> for v1::Owner {
     }
 }
 
+/// The inverse of [`Share::number`].
+///
+/// # Errors
+/// There is no such share.
+pub fn share_from_wire(number: u32) -> Result<Share, WireError> {
+    Share::from_number(number).ok_or(WireError::OutOfRange {
+        what: "the share",
+        value: number.into(),
+    })
+}
+
+/// # Errors
+/// The number of shares is not supported.
+pub fn share_count_from_wire(count: u32) -> Result<ShareCount, WireError> {
+    ShareCount::try_from(count).map_err(|_| WireError::OutOfRange {
+        what: "the number of shares",
+        value: count.into(),
+    })
+}
+
 impl TryFrom<v1::Membership> for Membership {
     type Error = WireError;
     fn try_from(wire: v1::Membership) -> Result<Membership, WireError> {
@@ -148,15 +168,30 @@ impl TryFrom<v1::Membership> for Membership {
                     Ok(v1::Way::Joins) => Way::Joins,
                     Err(_) => return Err(WireError::Missing("a member's way")),
                 },
+                share: share_from_wire(member.share)?,
             })
         };
-        let members: Result<Vec<SegmentMember>, WireError> = wire.members.into_iter().map(member).collect();
+        let list = |members: Vec<v1::Member>| {
+            Result::<Vec<_>, WireError>::from_iter(members.into_iter().map(member))
+        };
+        let shared = wire.shared.unwrap_or(v1::SharedMembers {
+            voters: wire.members,
+            page_members: Vec::new(),
+            share_count: 1,
+        });
         let membership = Membership {
             stamp: optional_epoch(wire.stamp)?,
             version: wire.version,
             address_revision: wire.address_revision,
-            members: members?,
+            members: list(shared.voters)?,
+            page_members: list(shared.page_members)?,
+            share_count: share_count_from_wire(shared.share_count)?,
         };
+        let is_divided = !membership.page_members.is_empty()
+            || membership.members.iter().any(|member| !member.share.is_whole());
+        if is_divided && !membership.has_shares() {
+            return Err(WireError::Missing("the number of shares"));
+        }
         if membership.is_joint() && membership.old_set().zip(membership.new_set()).next().is_none() {
             return Err(WireError::Missing("a set of a joint membership"));
         }
@@ -177,12 +212,21 @@ impl From<Membership> for v1::Membership {
                 Way::Joins => v1::Way::Joins,
             }
             .into(),
+            share: member.share.number().into(),
         };
+        let has_shares = membership.has_shares();
+        let mut members = Vec::from_iter(membership.members.into_iter().map(member));
+        let shared = has_shares.then(|| v1::SharedMembers {
+            voters: std::mem::take(&mut members),
+            page_members: membership.page_members.into_iter().map(member).collect(),
+            share_count: membership.share_count.get(),
+        });
         v1::Membership {
             stamp: membership.stamp.is_some().then(|| membership.stamp.into()),
             version: membership.version,
             address_revision: membership.address_revision,
-            members: membership.members.into_iter().map(member).collect(),
+            members,
+            shared,
         }
     }
 }

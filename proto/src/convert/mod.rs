@@ -14,7 +14,10 @@ mod values;
 
 pub use archive::{RestoreRequest, RestoreStep};
 pub use clone::CloneRequest;
-pub use common::{history_from_wire, history_to_wire, optional_epoch, uuid_from_wire, uuid_to_wire};
+pub use common::{
+    history_from_wire, history_to_wire, optional_epoch, share_count_from_wire, share_from_wire,
+    uuid_from_wire, uuid_to_wire,
+};
 pub use peer::{PeerAnswer, PeerOffer, PeerQuestion, PullRequest};
 pub use segment::promise_outcome;
 pub use slots::{decode_slots, encode_slots};

@@ -4,7 +4,7 @@ use quorum::RequestContext;
 use quorum::catch_up::{PeerReport, Progress, PullRange};
 use quorum::segment::CompleteBase;
 use quorum::slots::SavedSlots;
-use types::{Epoch, History, HistoryRest, Lsn, Membership, SegmentId};
+use types::{Epoch, History, HistoryRest, Lsn, Membership, SegmentId, Share};
 
 use super::common::{history_entries, history_entries_to_wire};
 use super::{WireError, history_from_wire, history_to_wire, optional_epoch, uuid_from_wire, uuid_to_wire};
@@ -42,6 +42,8 @@ pub struct PeerAnswer {
     /// The most that the sender has ever heard from the requesting segment.
     pub heard: Progress,
     pub offer: Option<PeerOffer>,
+    /// The share of the sender's page store. `None` without an intact one.
+    pub share: Option<Share>,
 }
 
 /// Everything that a segment without a base needs to begin its log.
@@ -140,6 +142,7 @@ impl TryFrom<v1::PeerState> for PeerAnswer {
             log_begin: Lsn(wire.log_begin),
             membership: wire.membership.map(Membership::try_from).transpose()?,
             offer: wire.offer.map(PeerOffer::try_from).transpose()?,
+            share: wire.share.map(super::share_from_wire).transpose()?,
             heard: Progress {
                 epoch: optional_epoch(wire.heard_epoch)?,
                 scl: Lsn(wire.heard_scl),
@@ -165,6 +168,7 @@ impl From<PeerAnswer> for v1::PeerState {
             heard_epoch: answer.heard.epoch.is_some().then(|| answer.heard.epoch.into()),
             heard_scl: answer.heard.scl.0,
             offer: answer.offer.map(Into::into),
+            share: answer.share.map(|share| share.number().into()),
         }
     }
 }

@@ -98,6 +98,7 @@ impl From<PromiseRequest> for v1::PromiseRequest {
             owner: Some(request.owner.into()),
             last_held_epoch: request.last_held_epoch,
             force: request.force,
+            knows_shares: true,
         }
     }
 }

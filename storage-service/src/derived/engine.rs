@@ -9,12 +9,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
-use types::{ClusterFacts, Lsn};
+use types::{ClusterFacts, Lsn, PageKey, Share};
 
 use crate::derived::background;
 use crate::derived::content::base::ImportedBase;
@@ -32,7 +32,13 @@ use crate::memory::Claim;
 
 /// The store and the in-memory state of a complete base, shared by readers and the background threads.
 pub struct Engine {
+    /// As it was when the store was opened.
     pub base: ImportedBase,
+    /// The number of the share that is indexed and served. It changes only under the state's write lock.
+    pub share: AtomicU8,
+    /// The share to which the store may narrow.
+    pub permitted_share: Mutex<Share>,
+    pub is_narrowing: AtomicBool,
     pub settings: DerivedSettings,
     pub store: Arc<dyn PageStore>,
     pub log: Arc<dyn RecordLog>,
@@ -155,6 +161,9 @@ impl Engine {
             is_disk_short: AtomicBool::new(false),
             unbuildable: UnbuildablePages::new(settings.clock.clone()),
             memory: settings.memory.as_ref().map(|budget| budget.indexes.claim()),
+            share: AtomicU8::new(base.share.number()),
+            permitted_share: Mutex::default(),
+            is_narrowing: AtomicBool::new(base.is_narrowing),
             base,
             settings,
             store,
@@ -179,6 +188,19 @@ impl Engine {
 
     pub fn facts(&self) -> &ClusterFacts {
         &self.base.facts
+    }
+
+    pub fn share(&self) -> Share {
+        Share::from_number(self.share.load(Ordering::Acquire).into()).expect("the number of a share")
+    }
+
+    /// Refuses pages of other shares, which would read as zeros. The caller takes its view of the store under the same lock on the state.
+    pub fn check_share(&self, _locked: &State, pages: &[PageKey]) -> Result<(), DerivedError> {
+        let share = self.share();
+        match pages.iter().find(|page| !share.holds(page)) {
+            Some(&page) => Err(DerivedError::OtherShare { page, share }),
+            None => Ok(()),
+        }
     }
 
     pub fn is_stopping(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Errors of the derived state, by what the caller can do about them.
 
-use types::Lsn;
+use types::{Lsn, PageKey, Share};
 use wal::WalError;
 
 use crate::derived::store::StoreError;
@@ -28,6 +28,9 @@ pub enum DerivedError {
         /// Why indexing does not go on; `None` if it does.
         reason: Option<String>,
     },
+    /// The page is in another share. Ask a holder of that one.
+    #[error("{page} is not in share {share}, which this node holds")]
+    OtherShare { page: PageKey, share: Share },
     /// The import was invalid or could not be accepted. Nothing of it is kept.
     #[error("import: {0}")]
     Import(String),

@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use quorum::quota::VolumeSize;
 use tokio::sync::watch;
-use types::{Base, ClusterFacts, ComputeId, ContentItem, Lsn, PageKey, RelFork};
+use types::{Base, ClusterFacts, ComputeId, ContentItem, Lsn, PageKey, RelFork, Share};
 use wal::Page;
 
 pub use content::base::ImportedBase;
@@ -346,7 +346,27 @@ impl Derived {
 
     /// Returns the complete base, if there is one.
     pub fn base(&self) -> Option<ImportedBase> {
-        self.engine().ok().map(|engine| engine.base)
+        self.engine().ok().map(|engine| ImportedBase {
+            share: engine.share(),
+            is_narrowing: engine.is_narrowing.load(Ordering::Acquire),
+            ..engine.base
+        })
+    }
+
+    /// Returns the share whose pages are served, or `None` without an intact store.
+    pub fn share(&self) -> Option<Share> {
+        let running = self.running.read();
+        let engine = &running.as_ref()?.engine;
+        engine.damage.lock().is_none().then(|| engine.share())
+    }
+
+    /// Lets the store delete the pages outside `share` in the background, if it has all of that share. This cannot be undone.
+    pub fn narrow(&self, share: Share) {
+        if let Ok(engine) = self.engine()
+            && std::mem::replace(&mut *engine.permitted_share.lock(), share) != share
+        {
+            engine.store_demand.wake();
+        }
     }
 
     /// Begins an import and discards an unfinished one. A complete base stays until the new import is finished.
@@ -354,12 +374,26 @@ impl Derived {
     /// # Errors
     /// The directory cannot be used.
     pub fn begin_import(&self, base: Base, facts: ClusterFacts) -> Result<(), DerivedError> {
-        let copied = None;
+        self.begin_import_of_share(base, facts, Share::WHOLE)
+    }
+
+    /// Like [`Derived::begin_import`], and leaves out the pages of other shares.
+    ///
+    /// # Errors
+    /// The directory cannot be used.
+    pub fn begin_import_of_share(
+        &self,
+        base: Base,
+        facts: ClusterFacts,
+        share: Share,
+    ) -> Result<(), DerivedError> {
         let base = ImportedBase {
             base,
             facts,
-            copied,
+            copied: None,
             forked_at: None,
+            share,
+            is_narrowing: false,
         };
         let mut import = self.import.lock();
         *import = None;

@@ -169,10 +169,11 @@ fn needs_mending(engine: &Engine, view: &dyn StoreView, version: &VersionKey) ->
     let key =
         parse_page_key(&version.key).ok_or_else(|| DerivedError::Damaged("the key of a page".to_owned()))?;
     let indexed = engine.state.read().indexed;
-    Ok(matches!(
-        read_pages::page(engine, key, indexed)?,
-        ReadPage::Failed(_)
-    ))
+    match read_pages::page(engine, key, indexed) {
+        // It is about to be deleted.
+        Err(DerivedError::OtherShare { .. }) => Ok(false),
+        page => Ok(matches!(page?, ReadPage::Failed(_))),
+    }
 }
 
 fn seconds(time: SystemTime) -> u64 {

@@ -13,7 +13,7 @@ const RETAINED_EPOCHS: usize = 128;
 /// The parts of the log that are needed: the records that end above these LSNs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Needs {
-    /// Needed for pages and WAL on this node. Never removed.
+    /// Needed for pages and WAL on this node, or by the holders of other shares. Never removed.
     pub own: Lsn,
     /// Needed by the member that has the least of the log, or by the archive. Kept up to a limit.
     pub members: Lsn,

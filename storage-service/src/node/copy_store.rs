@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use proto::convert::uuid_to_wire;
 use proto::frames::{FrameReader, MAX_FRAME_BYTES, SNAPSHOT_FIRST_BYTE, write_frame};
 use proto::{WireError, v1};
+use quorum::segment::SegmentMachine;
 use tokio::io::AsyncWriteExt;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
@@ -71,11 +72,17 @@ pub async fn run(segment: Arc<Segment>, derived: Arc<Derived>) {
     let mut copies = 0;
     let mut pause_after_copy = INTERVAL;
     while view.wait_for(|view| view.started.is_some()).await.is_ok() {
-        let checked = Arc::clone(&derived);
+        let (checked, member) = (Arc::clone(&derived), Arc::clone(&segment));
         let check = move || {
             checked.check_failing_store();
             if checked.has_no_store() {
                 checked.set_damaged("they have yet to be copied from a peer".to_owned());
+            } else if let Some(store) = checked.share()
+                // Read after the store's share, which narrows only after the member's.
+                && let Some(share) = member.with_machine(SegmentMachine::share)
+                && !store.covers(share)
+            {
+                checked.set_damaged(format!("they are of share {store}, but share {share} is needed"));
             } else if checked.damage().is_none() {
                 checked.abandon_copy();
             }
@@ -147,12 +154,13 @@ impl Receiver {
         }
     }
 
-    /// Returns the other members, those of this zone first. There are none for a segment that has no use for pages.
+    /// Returns the other holders of this member's share, those of this zone first. There are none for a segment that has no use for pages.
     fn donors(&self) -> Vec<SegmentId> {
         let is_well = self.segment.with_machine(|machine| machine.trouble().is_none())
             && self.segment.left_behind().is_none();
         let membership = self.segment.membership().filter(|_| is_well);
-        let mut members = membership.map_or_else(Vec::new, |membership| membership.members);
+        let share = self.segment.share();
+        let mut members = Vec::from_iter(membership.iter().flat_map(|membership| membership.holders(share)));
         members.retain(|member| member.segment != self.segment.id());
         members.sort_by_key(|member| member.az != self.segment.settings().az);
         let first = self.copies % members.len().max(1);
@@ -163,6 +171,7 @@ impl Receiver {
     async fn copy_from(&self, donor: SegmentId) -> Result<(), CopyError> {
         let request = v1::PullSnapshotRequest {
             log_begin: self.segment.log().begin().0,
+            share: self.segment.share().number().into(),
             ..Default::default()
         };
         let listing = next(&mut self.ask(donor, request).await?).await?.listing;
@@ -194,8 +203,12 @@ impl Receiver {
             .filter(|_| is_reached);
         let base = base.ok_or(DerivedError::NoBase)?.base;
         block_in_place(|| {
-            self.derived
-                .finish_copy(incoming, base, self.segment.log().begin())
+            self.derived.finish_copy_of_share(
+                incoming,
+                base,
+                self.segment.log().begin(),
+                self.segment.share(),
+            )
         })?;
         tracing::info!(node = %self.segment.settings().node, %donor, %applied, "a snapshot is now the page store");
         Ok(())

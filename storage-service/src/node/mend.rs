@@ -77,19 +77,17 @@ async fn mend_place(
     let Some(membership) = segment.membership() else {
         return;
     };
-    let others = membership
-        .members
-        .iter()
-        .filter(|member| member.segment != segment.id());
-    for peer in others {
-        let Some((at, copies)) = ask(segment, peer, place, &pages).await else {
+    for peer in quorum::shares::peers(&membership, segment.id()) {
+        let is_held = |(number, _): &(u32, Lsn)| peer.share.holds(&place.key(*number));
+        let wanted = Vec::from_iter(pages.iter().copied().filter(is_held));
+        let Some((at, copies)) = ask(segment, peer, place, &wanted).await else {
             continue;
         };
         let taking = Arc::clone(derived);
-        let wanted = std::mem::take(&mut pages);
+        pages.retain(|page| !is_held(page));
         let take = move || take_copies(&taking, place, &wanted, copies, at);
         match tokio::task::spawn_blocking(take).await {
-            Ok(left) => pages = left,
+            Ok(left) => pages.extend(left),
             Err(error) => return crate::tasks::resume_panic(error),
         }
         if pages.is_empty() {

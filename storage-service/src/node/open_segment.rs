@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
-use types::{Lsn, VolumeName};
+use types::{Lsn, Share, VolumeName};
 
 use super::archiver::{Archiver, DRILL_FILE, Member, durable_end};
 use super::backtrack::Backtrack;
@@ -51,6 +51,10 @@ impl DerivedState for Derived {
 
     fn log_floor(&self) -> Lsn {
         Derived::log_floor(self)
+    }
+
+    fn share(&self) -> Option<Share> {
+        Derived::share(self)
     }
 
     fn upkeep(&self) {
@@ -240,9 +244,10 @@ impl OpenSegment {
         true
     }
 
-    /// Whether closing would forget a lease or damage, or interrupt a repair, a scrub or archiving.
+    /// Whether closing would forget a lease or damage, or interrupt a repair, a scrub, narrowing or archiving.
     pub(super) fn must_stay_open(&self) -> bool {
         if self.has_archive_work()
+            || self.derived.base().is_some_and(|base| base.is_narrowing)
             || self.derived.is_scrubbing()
             || !self.derived.unbuildable_pages(1).is_empty()
         {

@@ -14,7 +14,7 @@ use quorum::catch_up::{PeerReport, Progress, PullRange};
 use quorum::{Refusal, Refused, RequestContext};
 use tls::Tls;
 use tonic::transport::{Channel, Endpoint};
-use types::{Epoch, Lsn, Membership, NodeName, SegmentId, SegmentMember};
+use types::{Epoch, Lsn, Membership, NodeName, SegmentId, SegmentMember, Share};
 
 use super::Segment;
 use crate::log::RecordRun;
@@ -59,6 +59,8 @@ pub(super) struct Peer {
     pub most: Progress,
     /// The member's log holds nothing below this.
     pub log_begin: Lsn,
+    /// The share of its page store. `None` without an intact one.
+    pub share: Option<Share>,
 }
 
 impl Segment {
@@ -92,14 +94,11 @@ impl Segment {
                 }
                 continue;
             }
-            clients.retain(|address, _| membership.members.iter().any(|member| member.address == *address));
+            let others = quorum::shares::peers(&membership, self.segment);
+            clients.retain(|address, _| others.clone().any(|member| member.address == *address));
             self.peers
                 .lock()
-                .retain(|peer| membership.member(peer.segment).is_some());
-            let others = membership
-                .members
-                .iter()
-                .filter(|member| member.segment != self.segment);
+                .retain(|peer| others.clone().any(|member| member.segment == peer.segment));
             let peers: Vec<(SegmentMember, PeerClient<Channel>)> = others
                 .filter_map(|member| Some((member.clone(), self.client(&mut clients, &member.address)?)))
                 .collect();
@@ -136,6 +135,11 @@ impl Segment {
     /// Stores a peer's report. Its VDL is trusted if it is under the same history. The peer's log holds nothing below
     /// `log_begin`.
     pub fn hear(&self, sender: SegmentId, report: PeerReport, log_begin: Lsn) {
+        self.hear_holder(sender, report, log_begin, None);
+    }
+
+    /// Like [`Segment::hear`], with the share of the peer's page store.
+    pub fn hear_holder(&self, sender: SegmentId, report: PeerReport, log_begin: Lsn, share: Option<Share>) {
         let mut guarded = self.state.lock();
         guarded.machine.learn_from(&report);
         self.publish(&guarded);
@@ -150,6 +154,7 @@ impl Segment {
             most: most.max(report.progress()),
             report,
             log_begin,
+            share,
         });
         drop(peers);
         if has_log {
@@ -159,10 +164,10 @@ impl Segment {
 
     /// Returns the SCL that each peer reported last.
     pub fn peers(&self) -> Vec<(NodeName, Lsn)> {
-        let members = self.membership().map_or_else(Vec::new, |it| it.members);
+        let membership = self.membership();
         let peers = self.peers.lock();
         let told = peers.iter().filter_map(|peer| {
-            let member = members.iter().find(|member| member.segment == peer.segment)?;
+            let member = membership.as_ref()?.member(peer.segment)?;
             Some((member.node.clone(), peer.report.scl))
         });
         told.collect()
@@ -297,6 +302,7 @@ impl Segment {
             .asker
             .filter(|_| question.wants_offer)
             .and_then(|asker| self.offer_log(asker));
+        let share = self.derived.get().and_then(|derived| derived.share());
         self.with_machine(|machine| {
             // After a crash the log could begin lower than reported, which would look like a rollback.
             if machine.scl().is_valid() && !self.view.borrow().scl.is_valid() {
@@ -317,6 +323,7 @@ impl Segment {
                     .cloned(),
                 heard,
                 offer,
+                share,
             })
         })
     }
@@ -380,7 +387,7 @@ impl Segment {
             self.archive.receive(answer.sender, report.into());
         }
         match answer.report(&history) {
-            Some(report) => self.hear(answer.sender, report, answer.log_begin),
+            Some(report) => self.hear_holder(answer.sender, report, answer.log_begin, answer.share),
             None => tracing::warn!(%node, peer = %member.node, "gossip with a history that does not match"),
         }
         Some(answer)
@@ -391,12 +398,14 @@ impl Segment {
     async fn pull_what_is_wanted(&self, peers: &[(SegmentMember, PeerClient<Channel>)]) {
         let mut failed: Vec<SegmentId> = Vec::new();
         loop {
+            let demand = Lsn(self.log_demand.load(Ordering::Relaxed));
             let wanted = {
                 let peers = self.peers.lock();
                 let wanted = peers.iter().filter(|peer| !failed.contains(&peer.segment));
                 wanted
                     .filter_map(|peer| {
-                        let range = self.with_machine(|machine| machine.wanted_from(&peer.report))?;
+                        let range =
+                            self.with_machine(|machine| machine.wanted_through(&peer.report, demand))?;
                         (peer.log_begin <= range.from).then_some((peer.segment, range))
                     })
                     .max_by_key(|(_, range)| range.until)

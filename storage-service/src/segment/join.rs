@@ -23,9 +23,13 @@ pub(super) struct OpenOffer {
 }
 
 impl Segment {
-    /// Offers the highest place from which the log has what this segment's pages and the slots need. Returns `None` if
-    /// this segment has no pages or cannot be relied on.
+    /// Offers the highest place from which the log has what this segment's pages, the other shares and the slots need. Returns `None` if
+    /// this segment has no pages or no vote, or cannot be relied on.
     pub(super) fn offer_log(&self, to: SegmentId) -> Option<PeerOffer> {
+        if self.is_page_member() {
+            return None;
+        }
+        let share_floor = self.share_floor();
         let (base, vdl) = self.with_machine(|machine| {
             machine.check_undamaged(self.now()).ok()?;
             Some((machine.meta().base?, machine.vdl()))
@@ -40,7 +44,7 @@ impl Segment {
         }
         let begin = self
             .log
-            .record_end_before(floor.min(self.needed_by_slots()).min(vdl));
+            .record_end_before(floor.min(share_floor).min(self.needed_by_slots()).min(vdl));
         let made = Instant::now();
         offers.push(OpenOffer { to, begin, made });
         Some(PeerOffer { base, begin, slots })

@@ -23,13 +23,14 @@ mod mend_log;
 mod mend_tail;
 mod meta_file;
 mod orders;
+mod shares;
 mod slots;
 mod upkeep;
 mod values;
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -39,7 +40,7 @@ use quorum::values::ValueName;
 use quorum::{Monotonic, Refused, RequestContext};
 use tls::Tls;
 use tokio::sync::{Notify, watch};
-use types::{AzName, History, Lsn, Membership, NodeName, SegmentId, VolumeId};
+use types::{AzName, History, Lsn, Membership, NodeName, SegmentId, Share, VolumeId};
 use wal::WalLayout;
 
 pub use append::{AppendOutcome, ack_of};
@@ -64,6 +65,10 @@ pub trait DerivedState: Send + Sync + 'static {
     fn cut(&self, to: Lsn);
     /// Returns the floor of the log: no record that ends at or below it is needed.
     fn log_floor(&self) -> Lsn;
+    /// Returns the share of the pages, or `None` without an intact store.
+    fn share(&self) -> Option<Share> {
+        None
+    }
     /// Does periodic maintenance. May block.
     fn upkeep(&self);
     /// Called when the disk is nearly full, so that less of the log is needed soon.
@@ -145,6 +150,8 @@ pub struct Segment {
     is_log_suspect: AtomicBool,
     /// Whether a peer whose log ends elsewhere has asked since the last round of gossip.
     has_differing_peer: AtomicBool,
+    /// The LSN up to which a reader needs log that is not known to be durable.
+    log_demand: AtomicU64,
     /// Wakes the catch-up task.
     catch_up_now: Notify,
     origin: Instant,
@@ -249,6 +256,7 @@ impl Segment {
             left_behind: Mutex::new(None),
             is_log_suspect: AtomicBool::new(false),
             has_differing_peer: AtomicBool::new(false),
+            log_demand: AtomicU64::new(0),
             catch_up_now: Notify::new(),
             origin,
         });

@@ -73,14 +73,22 @@ impl Segment {
             return;
         };
         derived.expire_snapshots(self.log.disk_pressure());
-        let needs = Needs {
-            own: derived.log_floor(),
-            slots: self.needed_by_slots(),
-            members: self.needed_by_archive().min(self.needed_by_members()), // last: see `offer_log`
+        let own = derived.log_floor();
+        let needs = match self.is_page_member() {
+            true => Needs {
+                own,
+                slots: Lsn::MAX,
+                members: Lsn::MAX,
+            },
+            false => Needs {
+                own: own.min(self.share_floor()),
+                slots: self.needed_by_slots(),
+                members: self.needed_by_archive().min(self.needed_by_members()), // last: see `offer_log`
+            },
         };
         let is_low = derived.is_low_on_space();
         // A damaged segment's successor can keep the pages only if they reach the log that the peers offer.
-        if is_low || self.log.should_be_shorter(needs.own) || self.is_damaged() {
+        if is_low || self.log.should_be_shorter(own) || self.is_damaged() {
             derived.hurry();
         }
         let node = &self.settings.node;
@@ -121,7 +129,7 @@ impl Segment {
         let history = self.with_machine(|machine| machine.meta().history.clone());
         let offered = self.needed_by_offers(&membership);
         let peers = self.peers.lock();
-        let others = membership.members.iter().map(|member| member.segment);
+        let others = membership.all_members().map(|member| member.segment);
         let needed_from = others
             .filter(|member| *member != self.segment)
             .filter_map(|member| {

@@ -73,7 +73,11 @@ impl AdminService {
         if !blocking(&open.segment, move |segment| segment.begin_import(&context, base)).await?? {
             return Ok(base);
         }
-        derive(open, move |derived| derived.begin_import(base, facts)).await?;
+        let share = open.segment.share();
+        derive(open, move |derived| {
+            derived.begin_import_of_share(base, facts, share)
+        })
+        .await?;
         let mut items: u64 = 0;
         loop {
             grant.may(Right::Write, context.volume)?;

@@ -222,6 +222,11 @@ impl AppendStream {
         });
         let segment = &self.open.segment;
         segment.learn_log_end(epoch, Lsn(message.log_end_lsn));
+        if message.narrow_version > 0
+            && let Some(share) = segment.permitted_share(epoch, message.narrow_version)
+        {
+            self.open.derived.narrow(share);
+        }
         Ok(
             match segment
                 .log()
@@ -265,6 +270,8 @@ impl AppendStream {
             refused: None,
             failure: None,
             indexed_lsn: self.told_indexed.0,
+            share: self.open.derived.share().map(|share| share.number().into()),
+            split_order: self.open.segment.orders.take_split(),
             order: self
                 .open
                 .segment

@@ -30,6 +30,7 @@ pub(super) async fn hold(
         Ok(()) => return,
         Err(NoAnswer::Refused(refused)) => Ok(v1::HeldReadPoint {
             refused: Some(refused.into()),
+            ..Default::default()
         }),
         Err(NoAnswer::Failed(status)) => Err(status),
     };
@@ -46,17 +47,22 @@ async fn hold_while_admitted(
     let admission = Admission::new(segments, grant, request.context, EpochRule::Started).await?;
     let derived = &admission.open.derived;
     let at = Lsn(request.lsn);
+    let segment = &admission.open.segment;
+    if at <= admission.visible_end() && segment.membership().is_some_and(|it| it.has_shares()) {
+        segment.demand_log(at);
+    }
     admission.wait_readable(at).await?;
     let held = blocking(derived, move |derived| derived.hold(at)).await?;
     tracing::debug!(%at, "holds a read point");
     // A node that is stopping removes its base first, and a held read point must not keep its store open.
-    while derived.base().is_some() {
+    while let Some(base) = derived.base() {
+        let share = base.share.number().into();
         admission.check()?;
         held.check()?;
         // If the channel is full, the reader is not receiving. The connection's own probes detect whether it is still
         // alive.
         let is_there = !matches!(
-            answers.try_send(Ok(v1::HeldReadPoint { refused: None })),
+            answers.try_send(Ok(v1::HeldReadPoint { refused: None, share })),
             Err(mpsc::error::TrySendError::Closed(_))
         );
         if !is_there || tokio::time::timeout(INTERVAL, answers.closed()).await.is_ok() {

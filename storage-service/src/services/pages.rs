@@ -139,12 +139,12 @@ impl PagesService {
         })
     }
 
-    /// Keeps a replica's position. Sets `is_lost` if that is no longer possible.
+    /// Keeps a replica's position, and returns the version of the membership. Sets `is_lost` if that is no longer possible.
     async fn keep(
         &self,
         request: Request<v1::KeepReadableRequest>,
         is_lost: &mut bool,
-    ) -> Result<(), NoAnswer> {
+    ) -> Result<u64, NoAnswer> {
         let grant = Grant::of(&request)?;
         let request = request.into_inner();
         let admission = Admission::new(&self.segments, grant, request.context, EpochRule::Started).await?;
@@ -172,7 +172,8 @@ impl PagesService {
                 format!("{at} was requested, but this node has indexed the log only up to {indexed}");
             return Err(Refused::plain(Refusal::OutOfRange, message).into());
         }
-        Ok(())
+        let membership = admission.open.segment.membership();
+        Ok(membership.map_or(0, |membership| membership.version))
     }
 
     async fn size(
@@ -324,12 +325,16 @@ impl Pages for PagesService {
         request: Request<v1::KeepReadableRequest>,
     ) -> Result<Response<v1::KeepReadableReply>, Status> {
         let mut is_lost = false;
-        let refused = match self.keep(request, &mut is_lost).await {
-            Ok(()) => None,
-            Err(NoAnswer::Refused(refused)) => Some(refused.into()),
+        let (membership_version, refused) = match self.keep(request, &mut is_lost).await {
+            Ok(version) => (version, None),
+            Err(NoAnswer::Refused(refused)) => (0, Some(refused.into())),
             Err(NoAnswer::Failed(status)) => return Err(status),
         };
-        Ok(Response::new(v1::KeepReadableReply { refused, is_lost }))
+        Ok(Response::new(v1::KeepReadableReply {
+            refused,
+            is_lost,
+            membership_version,
+        }))
     }
 
     async fn hold_read_point(

@@ -41,6 +41,7 @@ impl From<DerivedError> for NoAnswer {
             DerivedError::NoBase
             | DerivedError::NoPages(_)
             | DerivedError::NoSnapshot(_)
+            | DerivedError::OtherShare { .. }
             | DerivedError::TooOld { .. }
             | DerivedError::NotIndexed { .. }
             | DerivedError::Log { .. } => {

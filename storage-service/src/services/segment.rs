@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::convert::uuid_from_wire;
+use proto::convert::{share_count_from_wire, uuid_from_wire};
 use proto::v1::segment_server::Segment as SegmentRpc;
 use proto::{WireError, v1};
 use quorum::RequestContext;
@@ -37,6 +37,16 @@ async fn wait_started(segment: &Segment, epoch: Epoch) {
     let _ = tokio::time::timeout(START_WAIT, decided).await;
 }
 
+/// A writer that does not know shares would stamp the membership again without them.
+fn refuse_old_writer(segment: &Segment, knows_shares: bool) -> Result<(), Status> {
+    if !knows_shares && segment.membership().is_some_and(|it| it.has_shares()) {
+        return Err(Status::failed_precondition(
+            "the volume has shares: upgrade pg_quorum on this server",
+        ));
+    }
+    Ok(())
+}
+
 /// Runs `work`, which blocks on the disk, on a thread that may block.
 ///
 /// # Errors
@@ -58,13 +68,19 @@ impl SegmentRpc for SegmentService {
         request: Request<v1::PromiseRequest>,
     ) -> Result<Response<v1::PromiseReply>, Status> {
         let grant = Grant::of(&request)?;
+        let knows_shares = request.get_ref().knows_shares;
         let request = PromiseRequest::try_from(request.into_inner())?;
         grant.may(Right::Write, request.context.volume)?;
         let outcome = match self.segments.find(&request.context).await {
-            Ok(open) => blocking(&open.segment, |segment| segment.promise(request))
-                .await?
-                .inspect(|_| open.derived.expect_attach())
-                .map_err(|refused| *refused),
+            Ok(open) => {
+                refuse_old_writer(&open.segment, knows_shares)?;
+                let promised = blocking(&open.segment, |segment| segment.promise(request)).await?;
+                // A split may have come in between.
+                refuse_old_writer(&open.segment, knows_shares)?;
+                promised
+                    .inspect(|_| open.derived.expect_attach())
+                    .map_err(|refused| *refused)
+            }
             Err(NoAnswer::Refused(refused)) => Err(refused),
             Err(NoAnswer::Failed(status)) => return Err(status),
         };
@@ -149,6 +165,24 @@ impl SegmentRpc for SegmentService {
         let mut reply = v1::OrderReplacementReply::default();
         match self.segments.find(&context).await {
             Ok(open) => open.segment.orders.leave(member, order.address),
+            Err(error) => reply.refused = Some(error.into_refusal()?),
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn order_split(
+        &self,
+        request: Request<v1::OrderSplitRequest>,
+    ) -> Result<Response<v1::OrderReplacementReply>, Status> {
+        let grant = Grant::of(&request)?;
+        let v1::OrderSplitRequest { context, order } = request.into_inner();
+        let context = RequestContext::try_from(context.ok_or(WireError::Missing("the context"))?)?;
+        grant.may(Right::Write, context.volume)?;
+        let order = order.ok_or(WireError::Missing("the order"))?;
+        order.share_count.map(share_count_from_wire).transpose()?;
+        let mut reply = v1::OrderReplacementReply::default();
+        match self.segments.find(&context).await {
+            Ok(open) => open.segment.orders.leave_split(order),
             Err(error) => reply.refused = Some(error.into_refusal()?),
         }
         Ok(Response::new(reply))

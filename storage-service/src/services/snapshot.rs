@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::convert::uuid_from_wire;
+use proto::convert::{share_from_wire, uuid_from_wire};
 use proto::frames::{FrameReader, write_frame};
 use proto::{WireError, v1};
 use quorum::{Refusal, Refused, RequestContext};
@@ -79,6 +79,11 @@ async fn look_up(segments: &Arc<Segments>, request: v1::PullSnapshotRequest) -> 
     segment.check_context(&context)?;
     if request.snapshot.is_empty() {
         check_history(segment, &context)?;
+        let share = share_from_wire(request.share)?;
+        if let Some(own) = derived.share().filter(|own| !own.covers(share)) {
+            let message = format!("it has share {own}, but share {share} is needed");
+            return Err(Refused::plain(Refusal::Membership, message).into());
+        }
         let log_begin = Lsn(request.log_begin);
         let snapshot = blocking(derived, move |derived| derived.lend_snapshot(log_begin)).await?;
         check_history(segment, &context)?;

@@ -41,6 +41,7 @@ pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>)
         oldest_client_version: proto::OLDEST_CLIENT_VERSION,
         free_bytes: segments.free_bytes(),
         has_archive: Some(config.archive.is_some()),
+        room_bytes: Some(segments.room_bytes()),
         is_draining: segments.is_draining(),
         segments: shown
             .iter()
@@ -123,6 +124,8 @@ fn open_status(open: &OpenSegment) -> v1::SegmentStatus {
             .collect(),
         failing_tasks: open.failing_tasks(),
         is_low_on_space,
+        share: derived.share().map(|share| share.number().into()),
+        is_narrowing: derived.base().is_some_and(|base| base.is_narrowing),
         indexed_lsn: stats.indexed.0,
         applied_lsn: stats.applied.0,
         floor_lsn: stats.floor.0,

@@ -15,7 +15,9 @@ use storage_service::log::{AppendBatch, Needs};
 use storage_service::node::Segments;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use types::{AzName, Base, Lsn, Membership, NodeName, PageKey, SegmentId, SegmentMember, VolumeId, Way};
+use types::{
+    AzName, Base, Lsn, Membership, NodeName, PageKey, SegmentId, SegmentMember, Share, VolumeId, Way,
+};
 use uuid::Uuid;
 use wal::RawRecord;
 
@@ -63,6 +65,7 @@ fn choose(ways: &[Way], offers: &[Offer], until: Option<u64>) -> Result<(u64, Ve
             az: AzName(String::new()),
             address: String::new(),
             way,
+            share: Share::WHOLE,
         });
     let (membership, until) = (
         Membership::first(members.collect()),

@@ -11,7 +11,7 @@ use storage_service::clock::Clock;
 use storage_service::disk::RealDisk;
 use storage_service::log::{LogRecords, LogSettings};
 use storage_service::segment::{AppendOutcome, Segment, SegmentSettings};
-use types::{AzName, Base, ComputeId, Lsn, Membership, NodeName, Owner, SegmentMember, VolumeId, Way};
+use types::{AzName, Base, ComputeId, Lsn, Membership, NodeName, Owner, SegmentMember, Share, VolumeId, Way};
 use uuid::Uuid;
 use wal::RawRecord;
 
@@ -75,6 +75,7 @@ impl Site {
             az: AzName("az1".into()),
             address: "127.0.0.1:1".into(),
             way: Way::Stays,
+            share: Share::WHOLE,
         };
         let create = CreateRequest {
             volume: VOLUME,

@@ -17,7 +17,7 @@ use storage_service::node::{Node, NodeConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use types::{
-    AzName, Base, ComputeId, ContentItem, Membership, NodeName, Owner, SegmentMember, VolumeId, Way,
+    AzName, Base, ComputeId, ContentItem, Membership, NodeName, Owner, SegmentMember, Share, VolumeId, Way,
 };
 use uuid::Uuid;
 use wal::RawRecord;
@@ -76,6 +76,7 @@ async fn volume(address: SocketAddr) -> (ClientConfig, Attachment) {
             az: AzName("az1".to_owned()),
             address: address.to_string(),
             way: Way::Stays,
+            share: Share::WHOLE,
         }]),
         segment,
     };

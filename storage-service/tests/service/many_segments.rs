@@ -9,7 +9,7 @@ use quorum::segment::{CreateRequest, PromiseRequest};
 use quorum::{Refusal, RequestContext};
 use storage_service::node::{Condition, NoAnswer, Node, NodeConfig};
 use tempfile::TempDir;
-use types::{Epoch, Membership, SegmentId, SegmentMember, VolumeId, Way};
+use types::{Epoch, Membership, SegmentId, SegmentMember, Share, VolumeId, Way};
 
 use crate::log_support::epoch;
 use crate::six_nodes::request;
@@ -84,6 +84,7 @@ impl Site {
             az: config.az.clone(),
             address: self.node.address().to_string(),
             way: Way::Stays,
+            share: Share::WHOLE,
         }]);
         self.admin()
             .assign_segment(CreateRequest {

@@ -16,7 +16,7 @@ use storage_service::log::LogSettings;
 use storage_service::segment::{AppendOutcome, DerivedState, Segment, SegmentSettings};
 use tempfile::TempDir;
 use types::{
-    AzName, Base, ComputeId, Lsn, Membership, NodeName, Owner, SegmentId, SegmentMember, VolumeId, Way,
+    AzName, Base, ComputeId, Lsn, Membership, NodeName, Owner, SegmentId, SegmentMember, Share, VolumeId, Way,
 };
 use uuid::Uuid;
 use wal::RawRecord;
@@ -47,6 +47,7 @@ fn member(index: u128, segment: SegmentId) -> SegmentMember {
         az: AzName("az".into()),
         address: "127.0.0.1:1".into(),
         way: Way::Stays,
+        share: Share::WHOLE,
     }
 }
 

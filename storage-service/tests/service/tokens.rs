@@ -32,7 +32,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 use types::{
     AzName, Base, ClusterFacts, ComputeId, ContentItem, Epoch, History, HistoryEntry, Membership, NodeName,
-    Owner, SegmentId, SegmentMember, VolumeId, Way,
+    Owner, SegmentId, SegmentMember, Share, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -110,6 +110,7 @@ impl Site {
             az: AzName("az1".to_owned()),
             address: self.node.address().to_string(),
             way: Way::Stays,
+            share: Share::WHOLE,
         }
     }
 

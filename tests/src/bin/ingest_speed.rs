@@ -25,7 +25,7 @@ use serde::Serialize;
 use storage_service::derived::DerivedSettings;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use types::{Base, ComputeId, Lsn, Membership, Owner, SegmentMember, VolumeId, Way};
+use types::{Base, ComputeId, Lsn, Membership, Owner, SegmentMember, Share, VolumeId, Way};
 use uuid::Uuid;
 
 /// The approximate size of a batch: what a link worker sends when it has a lot to send.
@@ -135,6 +135,7 @@ async fn open_volume(config: &ClientConfig, wal: &WalFiles, end: Lsn, base: &Pat
             az: node.az,
             address: address.clone(),
             way: Way::Stays,
+            share: Share::WHOLE,
         }]),
         segment: node.segment,
     };

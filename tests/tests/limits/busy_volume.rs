@@ -12,7 +12,7 @@ use quorum::segment::CreateRequest;
 use testkit::records::{BASE, FACTS, WalWriter, control_file};
 use types::{
     BLOCK_SIZE, Base, ComputeId, ContentItem, ForkNumber, Lsn, Membership, Owner, RelFileNode, RelFork,
-    SegmentMember, VolumeId, Way,
+    SegmentMember, Share, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -123,6 +123,7 @@ pub async fn create_empty(address: &str) -> Result<ClientConfig, client::CallErr
         az,
         address: address.to_owned(),
         way: Way::Stays,
+        share: Share::WHOLE,
     };
     let request = CreateRequest {
         volume,

@@ -88,7 +88,7 @@ impl Shared {
             if !members.attachment.membership.learn_addresses(renewed) {
                 return false;
             }
-            for (member, link) in renewed.members.iter().zip(&members.links) {
+            for (member, link) in renewed.all_members().zip(&members.links) {
                 // An address reported by a member may be invalid. In that case, keep using the previous one.
                 if link.node().address != member.address
                     && let Ok(node) = NodeClient::new(&member.address, &self.transport)
@@ -112,7 +112,7 @@ struct Answer<'a> {
 /// address, stays there.
 fn located(known: &Membership, answers: &[Answer<'_>]) -> Membership {
     let mut located = known.clone();
-    for member in &known.members {
+    for member in known.all_members() {
         let of_member = || answers.iter().filter(|answer| answer.segment == member.segment);
         let in_place = of_member().find(|answer| answer.address == member.address);
         if let Some(answer) = in_place.or(of_member().next()) {
@@ -139,6 +139,7 @@ mod tests {
             az: AzName("az1".into()),
             address: address.into(),
             way: Way::Stays,
+            share: types::Share::WHOLE,
         };
         Membership::first((0..).zip(addresses).map(member).collect())
     }

@@ -32,6 +32,8 @@ pub(super) struct Feed {
     rest: Bytes,
     /// Whether the last message was deferred or read from the source, so that commits probably do not need it.
     may_wait: bool,
+    /// The lane's, for the next message.
+    narrow_version: u64,
 }
 
 impl Feed {
@@ -47,6 +49,7 @@ impl Feed {
             has_greeted: false,
             rest: Bytes::new(),
             may_wait: false,
+            narrow_version: 0,
         }
     }
 
@@ -84,6 +87,7 @@ impl Feed {
             vdl: self.shared.vdl().0,
             pgmrpl: self.shared.pgmrpl().0,
             more_bytes: 0,
+            narrow_version: self.narrow_version,
             log_end_lsn: self.shared.log_end().0,
             ends_lease: self.shared.is_leaving.load(Ordering::Relaxed),
         }
@@ -145,6 +149,7 @@ impl Stream for Feed {
         if lane.session != feed.session {
             return Poll::Ready(None);
         }
+        feed.narrow_version = lane.narrow_version;
         if !feed.has_greeted {
             feed.has_greeted = true;
             lane.on_told(shared.vdl(), now);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use quorum::quota::QuotaReport;
-use types::Lsn;
+use types::{Lsn, Share};
 
 use super::AppendLimits;
 use crate::Fenced;
@@ -94,6 +94,10 @@ pub(super) struct Lane {
     pub scl: Lsn,
     /// The LSN up to which the segment can serve pages, as last reported.
     pub indexed: Lsn,
+    /// The share of its page store. `None` if that is missing or damaged, or the node does not know shares.
+    pub share: Option<Share>,
+    /// The version of the membership under which the store may narrow, or 0.
+    pub narrow_version: u64,
     /// Whether the segment has asked for an end of ordinary writes.
     pub is_low_on_space: bool,
     pub quota: Option<QuotaReport>,
@@ -134,6 +138,8 @@ impl Lane {
             sent: Lsn::INVALID,
             scl: Lsn::INVALID,
             indexed: Lsn::INVALID,
+            share: None,
+            narrow_version: 0,
             is_low_on_space: false,
             quota: None,
             membership_version: 0,
@@ -163,6 +169,14 @@ impl Lane {
         self.in_flight_bytes = 0;
         self.wake();
         self.session
+    }
+
+    /// Returns `indexed`, unless the store lacks pages of this share.
+    pub fn indexed_for(&self, share: Share) -> Lsn {
+        match self.share.map_or(share.is_whole(), |store| store.covers(share)) {
+            true => self.indexed,
+            false => Lsn::INVALID,
+        }
     }
 
     /// Ends the current stream.

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorum::writer::heal::{Condition, MemberView, VolumeView};
 use quorum::{QuorumSet, RequestContext};
 use tokio::task::AbortHandle;
-use types::{Membership, SegmentId};
+use types::{Membership, SegmentId, SegmentMember};
 
 use super::lane::Lane;
 use super::session::Session;
@@ -116,8 +116,7 @@ impl Shared {
     fn links_for(&self, membership: &Membership) -> Result<Vec<Arc<Link>>, ConfigError> {
         let known = self.members.borrow();
         let links = membership
-            .members
-            .iter()
+            .all_members()
             .map(|member| match known.link(member.segment) {
                 Some(link) => Ok(link.clone()),
                 None => Ok(Arc::new(Link {
@@ -136,7 +135,7 @@ impl Shared {
         let watermarks = self.watermarks.lock();
         let membership = members.attachment.membership.clone();
         let now = Instant::now();
-        let view_of = |link: &Arc<Link>| {
+        let view_of = |(member, link): (&SegmentMember, &Arc<Link>)| {
             let lane = link.lane.lock();
             let condition = match lane.condition(now).0 {
                 LaneState::Streaming => Condition::Voting,
@@ -147,13 +146,17 @@ impl Shared {
             let view = MemberView {
                 condition,
                 scl: watermarks.scl(link.segment()),
-                indexed: lane.indexed,
+                indexed: lane.indexed_for(member.share),
                 has_membership: lane.membership_version == membership.version,
             };
             (link.segment(), view)
         };
         VolumeView {
-            members: members.links.iter().map(view_of).collect(),
+            members: membership
+                .all_members()
+                .zip(&members.links)
+                .map(view_of)
+                .collect(),
             vdl: watermarks.vdl().max(members.attachment.vdl),
             membership,
         }

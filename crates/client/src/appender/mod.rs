@@ -18,11 +18,12 @@ mod feed;
 mod lane;
 mod members;
 mod session;
+mod shares;
 mod source;
 mod stats;
 mod window;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -32,7 +33,7 @@ use quorum::quota::QuotaReport;
 use quorum::watermark::{SegmentReport, Watermarks};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use types::{Epoch, Lsn, SegmentId};
+use types::{Epoch, Lsn, SegmentId, ShareCount};
 
 pub use self::lane::LaneState;
 use self::members::{Link, Members};
@@ -112,6 +113,8 @@ pub(crate) struct Shared {
     pub configured: watch::Sender<Vec<String>>,
     /// Operators' orders that segments have passed on: a member, and the address for its replacement.
     pub orders: Mutex<BTreeMap<SegmentId, String>>,
+    /// The same for a split: the number of shares, and addresses for new members.
+    pub split_order: Mutex<(Option<ShareCount>, BTreeSet<String>)>,
     limits: AppendLimits,
     pub transport: Transport,
     window: Mutex<Window>,
@@ -156,6 +159,7 @@ impl Appender {
             transport,
             configured: watch::Sender::default(),
             orders: Mutex::default(),
+            split_order: Mutex::default(),
             epoch: attachment.epoch,
             members: watch::Sender::new(Members::without_links(attachment)),
         });
@@ -223,10 +227,13 @@ impl Appender {
 
     /// Returns the LSN up to which a write quorum of segments can serve pages, as last reported. If fewer segments stream and
     /// have pages, it is the LSN that all of these have reached, so that the writer never waits for a copy of the pages.
-    /// [`Lsn::INVALID`] if there are none.
+    /// With shares, two zones of each share count in place of a write quorum. [`Lsn::INVALID`] if there are none.
     pub fn indexed(&self) -> Lsn {
         let members = self.shared.members.borrow();
         let now = Instant::now();
+        if members.attachment.membership.has_shares() {
+            return members.indexed_by_shares(now);
+        }
         let indexed = |segment| {
             let lane = members.lane(segment);
             Some(lane.indexed)
@@ -246,10 +253,13 @@ impl Appender {
             .unwrap_or(Lsn::INVALID)
     }
 
-    /// Whether there is a write quorum only with segments that are low on space.
+    /// Whether there is a write quorum only with segments that are low on space, or a share depends on such segments.
     pub fn is_low_on_space(&self) -> bool {
         let members = self.shared.members.borrow();
         let now = Instant::now();
+        if members.is_any_share_low_on_space(now) {
+            return true;
+        }
         let streams = |segment| members.lane(segment).condition(now).0 == LaneState::Streaming;
         let is_low = |segment| members.lane(segment).is_low_on_space;
         members.links.iter().any(|link| is_low(link.segment()))
@@ -328,7 +338,7 @@ impl Appender {
         let appended_to = self.appended_to();
         let now = Instant::now();
         let members = self.shared.members.borrow();
-        let named = members.attachment.membership.members.iter();
+        let named = members.attachment.membership.all_members();
         named
             .map(|member| SegmentStats::of(member.clone(), &members.lane(member.segment), appended_to, now))
             .collect()
@@ -361,9 +371,14 @@ impl Shared {
 
     /// Processes a segment's report: advances its lane, and the VDL if this report was the missing one.
     fn on_report(&self, link: &Link, report: SegmentReport, now: Instant) {
+        let is_needed = {
+            let members = self.members.borrow();
+            (report.scl > self.vdl() && members.quorum.contains(link.segment()))
+                || members.is_first_holder(link.segment(), report.scl)
+        };
         let mut lane = link.lane.lock();
         if report.scl > lane.scl {
-            let is_late = lane.is_greeted && report.scl <= self.vdl();
+            let is_late = lane.is_greeted && !is_needed;
             lane.on_progress(is_late, &self.limits, now);
         }
         lane.on_scl(report.scl, now);

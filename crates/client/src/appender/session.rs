@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use proto::convert::{optional_epoch, uuid_from_wire};
+use proto::convert::{optional_epoch, share_count_from_wire, share_from_wire, uuid_from_wire};
 use proto::frames::{FrameReader, MAX_FRAME_BYTES, write_frame};
 use proto::{WireError, v1};
 use quorum::watermark::SegmentReport;
@@ -221,6 +221,7 @@ impl Session {
                 had_worked: false,
             });
         }
+        self.link.lane.lock().share = reply.share.map(share_from_wire).transpose().map_err(malformed)?;
         self.link.lane.lock().indexed = Lsn(reply.indexed_lsn);
         self.link.lane.lock().is_low_on_space = reply.is_low_on_space;
         self.link.lane.lock().quota = reply.quota.map(Into::into);
@@ -228,6 +229,15 @@ impl Session {
         if let Some(order) = reply.order {
             let member = uuid_from_wire(&order.member, "the order's member").map_err(malformed)?;
             self.shared.orders.lock().insert(SegmentId(member), order.address);
+        }
+        if let Some(order) = reply.split_order {
+            let count = order
+                .share_count
+                .map(share_count_from_wire)
+                .transpose()
+                .map_err(malformed)?;
+            let mut known = self.shared.split_order.lock();
+            *known = (count.or(known.0), order.addresses.into_iter().collect());
         }
         if reply.gap {
             // A new stream begins at the segment's SCL.

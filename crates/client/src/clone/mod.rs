@@ -14,8 +14,9 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use proto::convert::CloneRequest;
+use quorum::RequestContext;
 use quorum::fork::{Fork, ForkError, Offer};
-use quorum::{QuorumSet, RequestContext};
+use quorum::shares::is_enough_for_new_volume;
 use token::TokenFile;
 use tokio::time::timeout;
 use types::{Epoch, Lsn, Membership, SegmentId, SegmentMember, VolumeId, VolumeName};
@@ -63,7 +64,7 @@ pub enum CloneError {
         reason: ForkError,
         problems: Vec<String>,
     },
-    #[error("fewer than four segments of the clone were completed{}", lines(.problems))]
+    #[error("fewer than four segments of the clone were completed, or fewer than two of a share{}", lines(.problems))]
     Incomplete { problems: Vec<String> },
 }
 
@@ -94,7 +95,7 @@ pub async fn clone_volume_without_archive(
 async fn clone(config: &ClientConfig, new: &NewClone, is_archive_exempt: bool) -> Result<Cloned, CloneError> {
     let located = locate(config, None, None, WaitFor::Most).await?;
     let mut membership = located.membership.clone();
-    for (address, status) in located.members() {
+    for (address, status) in located.holders() {
         membership.found(status.segment, &status.az, address);
     }
     let facts = located.members().find_map(|(_, status)| status.facts);
@@ -146,7 +147,7 @@ impl Cloning<'_> {
         let mut asked = BTreeSet::new();
         let mut answers = FuturesUnordered::new();
         loop {
-            for member in &membership.members {
+            for member in membership.all_members() {
                 if asked.insert(member.segment) {
                     let (request, member) = (self.request(&membership, member.segment), member.clone());
                     answers.push(async move {
@@ -173,7 +174,7 @@ impl Cloning<'_> {
                 Ok(Some((Ok((call, offer)), _))) => {
                     if offer.log.membership.rank() > membership.rank() {
                         let known = std::mem::replace(&mut membership, offer.log.membership.clone());
-                        for member in &known.members {
+                        for member in known.all_members() {
                             membership.found(member.segment, &member.az, &member.address);
                         }
                     }
@@ -213,11 +214,11 @@ impl Cloning<'_> {
                 answers.push(async move { (completed.await, member, offer.pages_at.is_some()) });
             }
         }
-        let quorum = QuorumSet::of(&fork.membership);
         let mut serving = BTreeSet::new();
-        let mut missing = fork.membership.members.clone();
+        let mut missing = Vec::from_iter(fork.membership.all_members().cloned());
         loop {
-            let is_complete = quorum.is_write_quorum(|segment| serving.contains(&segment));
+            let is_complete =
+                is_enough_for_new_volume(&fork.membership, |segment| serving.contains(&segment));
             let patience = if is_complete {
                 STRAGGLER_PATIENCE
             } else {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::convert::uuid_to_wire;
 use proto::v1;
-use types::{Owner, SegmentId, SegmentMember};
+use quorum::RequestContext;
+use types::{Epoch, Membership, Owner, SegmentId, ShareCount, VolumeId};
 
 use super::Healer;
 use crate::channel::NodeClient;
@@ -73,25 +74,92 @@ pub async fn order_replacement(
     address: &str,
     transport: &Transport,
 ) -> Result<(), CallError> {
-    let send = async |messenger: &SegmentMember| {
-        let node = NodeClient::new(&messenger.address, transport);
-        let node = node.map_err(|error| CallError::Unreachable(error.to_string()))?;
-        let request = v1::OrderReplacementRequest {
-            context: Some(volume.context(messenger.segment).into()),
-            order: Some(v1::ReplacementOrder {
-                member: uuid_to_wire(member.0),
-                address: address.to_owned(),
-            }),
-        };
-        let reply = within(
-            transport.timeouts.connect,
-            node.segment().order_replacement(request),
-        )
-        .await?;
-        reply
-            .refused
-            .map_or(Ok(()), |refused| Err(CallError::refusal(refused)))
+    let order = v1::ReplacementOrder {
+        member: uuid_to_wire(member.0),
+        address: address.to_owned(),
     };
-    let answers = join_all(volume.membership.members.iter().map(send)).await;
-    answers.into_iter().reduce(Result::or).unwrap_or(Ok(()))
+    pass_on(volume.volume, &volume.membership, transport, |node, context| {
+        let (context, order) = (Some(context), Some(order.clone()));
+        async move {
+            node.segment()
+                .order_replacement(v1::OrderReplacementRequest { context, order })
+                .await
+        }
+    })
+    .await
+}
+
+/// Orders the holder of the volume to split it into `count` shares. It looks for spare nodes at `addresses`, too. The order expires like that
+/// of [`order_replacement`], and nothing is checked: see [`crate::split_volume`].
+///
+/// # Errors
+/// As for [`order_replacement`].
+pub async fn order_split(
+    volume: &Attachment,
+    count: ShareCount,
+    addresses: &[String],
+    transport: &Transport,
+) -> Result<(), CallError> {
+    send_split_order(
+        volume.volume,
+        &volume.membership,
+        Some(count),
+        addresses,
+        transport,
+    )
+    .await
+}
+
+/// Without a `count`, the holder only learns the addresses.
+pub(crate) async fn send_split_order(
+    volume: VolumeId,
+    membership: &Membership,
+    count: Option<ShareCount>,
+    addresses: &[String],
+    transport: &Transport,
+) -> Result<(), CallError> {
+    let order = v1::SplitOrder {
+        share_count: count.map(ShareCount::get),
+        addresses: addresses.to_vec(),
+    };
+    pass_on(volume, membership, transport, |node, context| {
+        let (context, order) = (Some(context), Some(order.clone()));
+        async move {
+            node.segment()
+                .order_split(v1::OrderSplitRequest { context, order })
+                .await
+        }
+    })
+    .await
+}
+
+/// Leaves an order with each voter. Succeeds if one of them accepts it.
+async fn pass_on<F: Future<Output = Result<tonic::Response<v1::OrderReplacementReply>, tonic::Status>>>(
+    volume: VolumeId,
+    membership: &Membership,
+    transport: &Transport,
+    call: impl Fn(NodeClient, v1::Context) -> F,
+) -> Result<(), CallError> {
+    let mut calls = Vec::new();
+    for messenger in &membership.members {
+        let context = RequestContext {
+            volume,
+            epoch: Epoch::NONE,
+            membership_version: membership.version,
+            segment: messenger.segment,
+        };
+        let sending = NodeClient::new(&messenger.address, transport).map(|node| call(node, context.into()));
+        calls.push(async move {
+            let sending = sending.map_err(|error| CallError::Unreachable(error.to_string()))?;
+            let reply = within(transport.timeouts.connect, sending).await?;
+            reply
+                .refused
+                .map_or(Ok(()), |refused| Err(CallError::refusal(refused)))
+        });
+    }
+    join_all(calls)
+        .await
+        .into_iter()
+        .reduce(Result::or)
+        .unwrap_or(Ok(()))
 }

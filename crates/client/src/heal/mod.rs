@@ -2,9 +2,11 @@
 //!
 //! * this file: the handle of the task that heals
 //! * `task`: that task
+//! * `holders`: its steps for page members and splits
 //! * `nodes`: its requests to nodes: status, new segments, retirement of former members
 //! * `maintenance`: the same for a volume without a server, and operators' orders
 
+mod holders;
 mod maintenance;
 mod nodes;
 mod task;
@@ -16,8 +18,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use types::SegmentId;
 
-pub use self::maintenance::{Maintenance, order_replacement};
-pub use self::nodes::{candidates, rank_nodes};
+pub(crate) use self::maintenance::send_split_order;
+pub use self::maintenance::{Maintenance, order_replacement, order_split};
+pub(crate) use self::nodes::candidates_for_shares;
+pub use self::nodes::{candidates, rank_nodes, rank_successors};
 use self::task::Task;
 use crate::{Appender, Attachment};
 
@@ -42,7 +46,7 @@ pub struct CopyProgress {
 /// The state of healing, for people.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct HealingProgress {
-    /// Empty if six members vote and have their pages.
+    /// Empty if six members vote, all have their pages, and no split is under way.
     pub activity: String,
     /// The members that answer and have no pages.
     pub copies: BTreeMap<SegmentId, CopyProgress>,

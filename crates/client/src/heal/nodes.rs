@@ -1,13 +1,14 @@
 //! The healer's requests to nodes.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use quorum::segment::{CreateRequest, SegmentState};
-use quorum::writer::heal::{Candidate, Cause, Condition, MemberView, VolumeView, rank_candidates};
-use types::{Membership, NodeName, SegmentId, SegmentMember, Way};
+use quorum::writer::heal::{Candidate, Cause, Condition, MemberView, VolumeView, may_hold, rank_candidates};
+use types::{Membership, NodeName, SegmentId, SegmentMember, Share, Way};
 
 use super::CopyProgress;
 use crate::appender::Shared;
@@ -36,6 +37,49 @@ pub fn candidates(reports: &[NodeReport]) -> Vec<Candidate> {
         })
     };
     reports.iter().filter_map(candidate).collect()
+}
+
+/// Returns the candidates that know shares, the emptiest first. Their `free_bytes` is the size of the largest segment that they take.
+pub(crate) fn candidates_for_shares(reports: &[NodeReport]) -> Vec<Candidate> {
+    let mut candidates = Vec::from_iter(reports.iter().filter_map(|report| {
+        let candidate = candidates(std::slice::from_ref(report)).pop()?;
+        let free_bytes = report.status()?.room_bytes?;
+        Some(Candidate {
+            free_bytes,
+            ..candidate
+        })
+    }));
+    candidates.sort_by_key(|candidate| (Reverse(candidate.free_bytes), candidate.node.clone()));
+    candidates
+}
+
+/// Like [`rank_nodes`], for any member of `membership`. A page member of a zone that has no voters left moves to a zone that has.
+pub fn rank_successors(
+    membership: &Membership,
+    old: &SegmentMember,
+    cause: &Cause,
+    reports: &[NodeReport],
+) -> Vec<Candidate> {
+    let members = Vec::from_iter(membership.all_members().cloned());
+    let mut ranked = rank_nodes(old, cause, &members, reports);
+    if !membership.has_shares() {
+        return ranked;
+    }
+    let zones = BTreeSet::from_iter(membership.members.iter().map(|voter| &voter.az));
+    if ranked.is_empty() && !zones.contains(&old.az) {
+        for az in zones {
+            let moved = SegmentMember {
+                az: az.clone(),
+                ..old.clone()
+            };
+            ranked.extend(rank_nodes(&moved, cause, &members, reports));
+        }
+    }
+    let able = candidates_for_shares(reports);
+    ranked.retain(|node| {
+        may_hold(membership, old, &node.az) && able.iter().any(|it| it.address == node.address)
+    });
+    ranked
 }
 
 /// Returns the nodes that may take the place of `old`, the best one first.
@@ -95,7 +139,7 @@ impl Nodes {
         let answers: BTreeMap<SegmentId, NodeStatus> = answers.into_iter().flatten().collect();
         let mut view = self.shared.view();
         let mut copies = BTreeMap::new();
-        for member in &view.membership.members {
+        for member in view.membership.all_members() {
             // Another node at the member's address knows nothing about it.
             let node = answers
                 .get(&member.segment)
@@ -160,12 +204,14 @@ impl Nodes {
     pub async fn new_member(
         &self,
         candidate: &Candidate,
+        share: Share,
         reports: &[NodeReport],
     ) -> Result<SegmentMember, CallError> {
         let attachment = self.shared.attachment();
         let peers = || reports.iter().flat_map(NodeReport::segments);
         let name = current_name(peers());
         let bytes = peers()
+            .filter(|peer| peer.share.is_none_or(|store| store.covers(share)))
             .map(|peer| peer.counters.page_store_bytes)
             .max()
             .unwrap_or_default();
@@ -184,6 +230,7 @@ impl Nodes {
             az: candidate.az.clone(),
             address: candidate.address.clone(),
             way: Way::Joins,
+            share,
         })
     }
 
@@ -246,5 +293,5 @@ impl Nodes {
 }
 
 fn addresses(membership: &Membership) -> impl Iterator<Item = String> {
-    membership.members.iter().map(|member| member.address.clone())
+    membership.all_members().map(|member| member.address.clone())
 }

@@ -1,15 +1,17 @@
 //! The task that heals: it looks at the members, asks the planner, and does what the planner decides.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorum::Monotonic;
-use quorum::writer::heal::{Cause, Condition, Decision, Planner, Waiting, joint_membership};
+use quorum::writer::heal::{
+    Candidate, Cause, Condition, Decision, HolderDecision, Planner, Waiting, joint_membership,
+};
 use tokio::sync::{mpsc, watch};
-use types::{Membership, NodeName, SegmentId, SegmentMember, Way};
+use types::{Membership, NodeName, SegmentId, SegmentMember, Share, Way};
 
-use super::nodes::{Nodes, rank_nodes};
+use super::nodes::{Nodes, rank_successors};
 use super::{CopyProgress, HealingEvent, HealingProgress};
 use crate::appender::Shared;
 use crate::slots::spread_slots;
@@ -36,10 +38,12 @@ const COPY_PATIENCE: Duration = Duration::from_mins(3);
 type BeforeChange = Box<dyn Fn(&Attachment) -> Result<(), String> + Send + Sync>;
 
 pub(super) struct Task {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     before_change: BeforeChange,
     events: mpsc::Sender<HealingEvent>,
-    nodes: Nodes,
+    pub(super) nodes: Nodes,
+    /// The addresses of the last order for a split.
+    pub(super) split_addresses: BTreeSet<String>,
     /// For each node, how often in a row a new member there has not come to vote, and when that last happened.
     setbacks: BTreeMap<NodeName, (u32, Instant)>,
     /// The copies of pages, and when they last made progress.
@@ -57,6 +61,7 @@ impl Task {
             shared,
             before_change,
             events,
+            split_addresses: BTreeSet::new(),
             setbacks: BTreeMap::new(),
             copies: (BTreeMap::new(), Instant::now()),
             retired: (0, Instant::now()),
@@ -84,13 +89,30 @@ impl Task {
             for (member, address) in std::mem::take(&mut *self.shared.orders.lock()) {
                 planner.order(member, address, now);
             }
+            let (count, addresses) = std::mem::take(&mut *self.shared.split_order.lock());
+            if let Some(count) = count {
+                planner.order_split(count, now);
+            }
+            if !addresses.is_empty() {
+                self.split_addresses = addresses;
+            }
             let decision = planner.decide(&view, now);
+            let for_holders = planner.decide_for_holders(&view, now);
+            self.permit_narrowing(&planner, &view);
             if !view.membership.is_joint() && decision != Decision::Wait(Waiting::Membership) {
                 self.retire_former_members(view.membership.version).await;
             }
-            let is_idle =
-                std::mem::replace(&mut vdl, self.shared.vdl()) == vdl && decision == Decision::Healthy;
-            let outcome = self.carry_out(decision).await;
+            let is_idle = std::mem::replace(&mut vdl, self.shared.vdl()) == vdl
+                && decision == Decision::Healthy
+                && for_holders == HolderDecision::Healthy;
+            let mut outcome = self.carry_out(decision).await;
+            // A voter that cannot be replaced does not hold the page members back.
+            if self.shared.attachment().membership.version == view.membership.version {
+                outcome = match (outcome, self.carry_out_for_holders(for_holders).await) {
+                    (Err(problem), _) | (_, Err(problem)) => Err(problem),
+                    (Ok(activity), Ok(other)) => Ok(if activity.is_empty() { other } else { activity }),
+                };
+            }
             pause = match outcome {
                 Ok(_) if is_idle => IDLE_INTERVAL,
                 Ok(_) => INTERVAL,
@@ -109,14 +131,14 @@ impl Task {
     async fn carry_out(&mut self, decision: Decision) -> Result<String, String> {
         match decision {
             Decision::Healthy => Ok(String::new()),
-            Decision::Wait(Waiting::Pages) if self.copies.1.elapsed() > COPY_PATIENCE => Err(
-                "a member does not get its pages; see quorumctl node status, and its node's log".to_owned(),
-            ),
-            Decision::Wait(Waiting::Upgrade) => {
-                Err(format!("{}; see quorumctl node status", Waiting::Upgrade))
+            Decision::Wait(waiting) => self.wait(waiting),
+            Decision::Replace(due) => {
+                let (replacements, step) = self.place_all(due).await?;
+                self.propose(
+                    joint_membership(&self.shared.attachment().membership, replacements),
+                    &step,
+                )
             }
-            Decision::Wait(waiting) => Ok(waiting.to_string()),
-            Decision::Replace(due) => self.replace(due).await,
             Decision::Finish(new) => {
                 let joint = self.shared.attachment();
                 let mut transport = self.shared.transport.clone();
@@ -134,40 +156,68 @@ impl Task {
                 self.propose(new, "the replacement is complete")
             }
             Decision::Revert(old) => {
-                let view = self.shared.view();
-                for member in view.membership.members {
-                    if member.way == Way::Joins
-                        && view.members[&member.segment].condition != Condition::Voting
-                    {
-                        let before = self.setbacks.get(&member.node).map_or(0, |(count, _)| *count);
-                        self.setbacks.insert(member.node, (before + 1, Instant::now()));
-                    }
-                }
+                self.note_setbacks(&old);
                 self.propose(old, "the replacement is taken back")
             }
         }
     }
 
-    async fn replace(&mut self, due: Vec<(SegmentId, Cause)>) -> Result<String, String> {
+    pub(super) fn wait(&self, waiting: Waiting) -> Result<String, String> {
+        match waiting {
+            Waiting::Pages if self.copies.1.elapsed() > COPY_PATIENCE => Err(
+                "a member does not get its pages; see quorumctl node status, and its node's log".to_owned(),
+            ),
+            Waiting::Upgrade | Waiting::Zones => Err(format!("{waiting}; see quorumctl node status")),
+            _ => Ok(waiting.to_string()),
+        }
+    }
+
+    /// Notes the nodes of new members that `next` leaves out before they have the log.
+    pub(super) fn note_setbacks(&mut self, next: &Membership) {
+        let view = self.shared.view();
+        for member in view.membership.all_members() {
+            if member.way == Way::Joins
+                && next.member(member.segment).is_none()
+                && view.members[&member.segment].condition != Condition::Voting
+            {
+                let before = self.setbacks.get(&member.node).map_or(0, |(count, _)| *count);
+                self.setbacks
+                    .insert(member.node.clone(), (before + 1, Instant::now()));
+            }
+        }
+    }
+
+    /// Makes a successor for as many of these members as possible. Returns the pairs, and a line for people.
+    pub(super) async fn place_all(
+        &self,
+        due: Vec<(SegmentId, Cause)>,
+    ) -> Result<(Vec<(SegmentId, SegmentMember)>, String), String> {
         let ordered = due.iter().filter_map(|(_, cause)| match cause {
             Cause::Ordered(address) => Some(address.clone()),
             Cause::Gone | Cause::Unavailable => None,
         });
-        let reports = self.nodes.survey(ordered.collect()).await;
+        let addresses = ordered.chain(self.split_addresses.iter().cloned());
+        let reports = self.nodes.survey(addresses.collect()).await;
         let current = self.shared.attachment().membership;
-        let mut placed = current.members.clone();
+        // The new members only occupy their nodes in it.
+        let mut placed = current.clone();
         let (mut replacements, mut steps, mut problems) = (Vec::new(), Vec::new(), Vec::new());
         for (segment, cause) in due {
             let old = current
                 .member(segment)
                 .expect("only this task changes the members");
-            match self.place(old, &cause, &placed, &reports).await {
+            let ranked = rank_successors(&placed, old, &cause, &reports);
+            let new = match ranked.is_empty() {
+                true => Err(cause.lack_of_node(old)),
+                false => self.place(ranked, old.share, &reports).await,
+            };
+            match new {
                 Ok(new) => {
                     steps.push(format!(
                         "replacing the segment of node {} with a new one on node {}",
                         old.node, new.node
                     ));
-                    placed.push(new.clone());
+                    placed.page_members.push(new.clone());
                     replacements.push((segment, new));
                 }
                 Err(problem) => problems.push(format!(
@@ -179,24 +229,16 @@ impl Task {
         if replacements.is_empty() {
             return Err(problems.join("; "));
         }
-        self.propose(
-            joint_membership(&self.shared.attachment().membership, replacements),
-            &steps.join("; "),
-        )
+        Ok((replacements, steps.join("; ")))
     }
 
-    /// Makes a segment in place of `old` on the best node that takes it.
-    async fn place(
+    /// Makes a segment for `share` on the best of these nodes that takes it.
+    pub(super) async fn place(
         &self,
-        old: &SegmentMember,
-        cause: &Cause,
-        members: &[SegmentMember],
+        mut ranked: Vec<Candidate>,
+        share: Share,
         reports: &[NodeReport],
     ) -> Result<SegmentMember, String> {
-        let mut ranked = rank_nodes(old, cause, members, reports);
-        if ranked.is_empty() {
-            return Err(cause.lack_of_node(old));
-        }
         ranked.sort_by_key(|candidate| self.setbacks.get(&candidate.node));
         let mut problems = Vec::new();
         for candidate in ranked {
@@ -211,7 +253,7 @@ impl Task {
                 ));
                 continue;
             }
-            match self.nodes.new_member(&candidate, reports).await {
+            match self.nodes.new_member(&candidate, share, reports).await {
                 Ok(member) => return Ok(member),
                 Err(error) => problems.push(format!("{} {error}", candidate.node)),
             }
@@ -219,7 +261,7 @@ impl Task {
         Err(problems.join("; "))
     }
 
-    fn propose(&mut self, membership: Membership, step: &str) -> Result<String, String> {
+    pub(super) fn propose(&mut self, membership: Membership, step: &str) -> Result<String, String> {
         let mut attachment = self.shared.attachment();
         self.nodes.remember(&attachment.membership);
         attachment.membership = membership;

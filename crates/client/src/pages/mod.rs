@@ -5,6 +5,8 @@
 //! another one is asked, in case it has become as fast. A second segment is asked when the first one takes longer
 //! than it, or a better second one, does nineteen times out of twenty. A third is asked much later, and the next one after any error.
 //!
+//! With shares, a request is divided by share, and only the holders are asked.
+//!
 //! Dropping the future of a read cancels it. A [`PageReader`] may be shared by many tasks.
 
 mod choose;
@@ -14,13 +16,15 @@ mod read;
 mod slru;
 mod stream;
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use types::{Lsn, Membership, RelFork, SegmentMember};
+use types::{Lsn, Membership, PageKey, RelFork, SegmentMember, Share};
 
 use self::choose::Standing;
 pub use self::read::PageError;
@@ -89,6 +93,9 @@ pub struct ReadStats {
 pub struct PageReader {
     attachment: watch::Receiver<Arc<Attachment>>,
     transport: Transport,
+    /// Its members are those of `segments`, in the same order.
+    membership: Membership,
+    shares: Vec<Share>,
     segments: Vec<Arc<ReadSegment>>,
 }
 
@@ -141,6 +148,8 @@ impl PageReader {
         let empty = PageReader {
             attachment,
             transport: transport.clone(),
+            membership: Membership::first(Vec::new()),
+            shares: Vec::new(),
             segments: Vec::new(),
         };
         empty.with_members(&membership)
@@ -173,9 +182,10 @@ impl PageReader {
         Ok(PageReader {
             attachment: self.attachment.clone(),
             transport: self.transport.clone(),
+            membership: membership.clone(),
+            shares: membership.shares(),
             segments: membership
-                .members
-                .iter()
+                .all_members()
                 .map(segment_of)
                 .collect::<Result<_, ConfigError>>()?,
         })
@@ -186,7 +196,52 @@ impl PageReader {
     /// # Errors
     /// See [`PageError`].
     pub async fn get_pages(&self, request: PageRequest<'_>) -> Result<Pages, PageError> {
-        read::read(self, request).await
+        let mut answer = self.get_pages_by_share(request).await;
+        while let Some(renewed) = self.renewed_after(&answer) {
+            answer = renewed.get_pages_by_share(request).await;
+            if !renewed.is_outdated() {
+                break;
+            }
+        }
+        answer
+    }
+
+    async fn get_pages_by_share(&self, request: PageRequest<'_>) -> Result<Pages, PageError> {
+        let share_of = |block: &u32| {
+            self.share_of(&PageKey::Relation {
+                rel: request.fork,
+                block: *block,
+            })
+        };
+        let first = request.blocks.first().and_then(share_of);
+        if request.blocks.iter().all(|block| share_of(block) == first) {
+            return read::read(self, request).await;
+        }
+        let mut parts: BTreeMap<Option<Share>, (Vec<usize>, Vec<u32>)> = BTreeMap::new();
+        for (place, block) in request.blocks.iter().enumerate() {
+            let (places, blocks) = parts.entry(share_of(block)).or_default();
+            places.push(place);
+            blocks.push(*block);
+        }
+        let reads = parts
+            .values()
+            .map(|(_, blocks)| read::read(self, PageRequest { blocks, ..request }));
+        let answers = try_join_all(Vec::from_iter(reads)).await?;
+        let lsn = answers
+            .iter()
+            .map(|answer| answer.lsn)
+            .fold(request.lsn, Lsn::min);
+        let places = parts.values().flat_map(|(places, _)| places);
+        let mut pages = Vec::from_iter(places.zip(answers.into_iter().flat_map(|answer| answer.pages)));
+        pages.sort_unstable_by_key(|(place, _)| **place);
+        let pages = pages.into_iter().map(|(_, page)| page).collect();
+        Ok(Pages { pages, lsn })
+    }
+
+    /// Returns the volume's share that has this page, or `None` if every member has it.
+    fn share_of(&self, page: &PageKey) -> Option<Share> {
+        let narrowest = Share::of(page).filter(|_| self.membership.has_shares())?;
+        self.shares.iter().copied().find(|share| share.covers(narrowest))
     }
 
     /// Finds out which blocks are unchanged. Bit `n` is set if block `first_block + n` is unchanged. It is clear if the
@@ -195,7 +250,26 @@ impl PageReader {
     /// # Errors
     /// See [`PageReader::get_pages`].
     pub async fn get_unchanged(&self, request: UnchangedRequest) -> Result<u128, PageError> {
-        read::read(self, request).await
+        let mut answer = read::read(self, request).await;
+        while let Some(renewed) = self.renewed_after(&answer) {
+            answer = read::read(&renewed, request).await;
+            if !renewed.is_outdated() {
+                break;
+            }
+        }
+        answer
+    }
+
+    /// Whether the holders may have changed since this reader was made. A read of a share then ends after its next failure.
+    fn is_outdated(&self) -> bool {
+        let current = &self.attachment.borrow().membership;
+        current.has_shares() && current.rank() > self.membership.rank()
+    }
+
+    /// Returns a reader with the current members, if a read has failed with outdated ones.
+    fn renewed_after<T>(&self, answer: &Result<T, PageError>) -> Option<PageReader> {
+        let is_due = matches!(answer, Err(PageError::NoAnswer(_))) && self.is_outdated();
+        is_due.then(|| self.with_members(&self.attachment().membership).ok())?
     }
 
     /// Returns a snapshot for display, with one entry for each member.
@@ -210,13 +284,24 @@ impl PageReader {
         self.attachment.borrow().clone()
     }
 
-    /// Returns the segments in the order in which this request should try them.
-    fn order(&self, blocks: usize, now: Instant) -> Vec<usize> {
-        choose::order(
-            self.segments
-                .iter()
-                .map(|segment| segment.standing.lock().rank(blocks, now)),
-            rand::random(),
-        )
+    /// Returns the indexes of the segments that have this share. What all members have is requested from the voters.
+    fn holders(&self, share: Option<Share>) -> Vec<usize> {
+        let Some(share) = share else {
+            return (0..self.membership.members.len()).collect();
+        };
+        let members = (0..).zip(self.membership.all_members());
+        members
+            .filter(|(_, member)| member.share.covers(share))
+            .map(|(index, _)| index)
+            .collect()
+    }
+
+    /// Returns these segments in the order in which a request should try them.
+    fn order(&self, holders: &[usize], blocks: usize, now: Instant) -> VecDeque<usize> {
+        let ranks = holders
+            .iter()
+            .map(|&index| self.segments[index].standing.lock().rank(blocks, now));
+        let order = choose::order(ranks, rand::random());
+        order.into_iter().map(|place| holders[place]).collect()
     }
 }

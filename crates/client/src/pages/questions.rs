@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::v1;
-use types::{BLOCK_SIZE, Lsn};
+use types::{BLOCK_SIZE, Lsn, PageKey};
 
 use super::read::{Question, SegmentFailure};
 use super::{PageContent, PageReader, PageRequest, Pages, UnchangedRequest};
@@ -19,6 +19,14 @@ impl Question for PageRequest<'_> {
 
     fn patience(&self) -> Duration {
         self.patience
+    }
+
+    fn page(&self) -> Option<PageKey> {
+        let block = *self.blocks.first()?;
+        Some(PageKey::Relation {
+            rel: self.fork,
+            block,
+        })
     }
 
     fn pages(answer: &Pages) -> usize {
@@ -59,6 +67,13 @@ impl Question for UnchangedRequest {
 
     fn patience(&self) -> Duration {
         self.patience
+    }
+
+    fn page(&self) -> Option<PageKey> {
+        Some(PageKey::Relation {
+            rel: self.fork,
+            block: self.first_block,
+        })
     }
 
     fn pages(_answer: &u128) -> usize {

@@ -1,11 +1,12 @@
 //! One read: candidates in order, at most two requests at a time.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use quorum::shares::ZONES;
 use quorum::{QuorumSet, Refusal};
+use types::{PageKey, Share};
 
 use super::PageReader;
 use super::choose::{self, RequestEnd};
@@ -40,6 +41,9 @@ pub(super) trait Question: Copy + Send + Sync {
     fn blocks(&self) -> usize;
     /// How long to keep asking one segment after the other. It begins again while a segment copies a database.
     fn patience(&self) -> Duration;
+    /// A page whose holders can answer.
+    fn page(&self) -> Option<PageKey>;
+
     /// The number of pages in the answer.
     fn pages(answer: &Self::Answer) -> usize;
     /// Asks the member with this index.
@@ -64,20 +68,22 @@ impl SegmentFailure {
 
 pub(super) async fn read<Q: Question>(reader: &PageReader, question: Q) -> Result<Q::Answer, PageError> {
     let mut deadline = Instant::now() + question.patience();
+    let share = question.page().and_then(|page| reader.share_of(&page));
+    let holders = reader.holders(share);
     loop {
-        let failures = match round(reader, question, deadline).await {
+        let failures = match round(reader, &holders, question, deadline).await {
             Ok(answer) => return Ok(answer),
             Err(failures) => failures,
         };
         if let Some(fenced) = fenced(reader, &failures) {
             return Err(PageError::Fenced(fenced));
         }
-        if let Some(message) = cannot_be_built(reader, &failures) {
+        if let Some(message) = cannot_be_built(reader, share, &failures) {
             return Err(PageError::CannotBeBuilt(message));
         }
         if failures.iter().any(|(_, failure)| failure.is_copying()) {
             deadline = Instant::now() + question.patience();
-        } else if Instant::now() + PAUSE >= deadline {
+        } else if Instant::now() + PAUSE >= deadline || (question.page().is_some() && reader.is_outdated()) {
             return Err(PageError::NoAnswer(describe(reader, &failures)));
         }
         tokio::time::sleep(PAUSE).await;
@@ -87,10 +93,11 @@ pub(super) async fn read<Q: Question>(reader: &PageReader, question: Q) -> Resul
 /// Asks each segment at most once.
 async fn round<Q: Question>(
     reader: &PageReader,
+    holders: &[usize],
     question: Q,
     deadline: Instant,
 ) -> Result<Q::Answer, Vec<(usize, SegmentFailure)>> {
-    let mut candidates = VecDeque::from(reader.order(question.blocks(), Instant::now()));
+    let mut candidates = reader.order(holders, question.blocks(), Instant::now());
     let mut under_way = FuturesUnordered::new();
     let mut failures = Vec::new();
     let mut hedge_after = Duration::ZERO;
@@ -213,7 +220,9 @@ fn fenced(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Option<F
             .position(|asked| asked.member.segment == segment);
         index.is_none_or(|index| later(index).is_none())
     });
-    if is_open {
+    // A page member is given only epochs that a write quorum has promised.
+    let mut page_members = reader.membership.members.len()..reader.segments.len();
+    if is_open && page_members.all(|index| later(index).is_none()) {
         return None;
     }
     (0..reader.segments.len())
@@ -223,8 +232,13 @@ fn fenced(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Option<F
 
 /// Returns the reason if every segment was asked and all that could answer reported that the page cannot be built.
 /// Unreachable segments may have good copies, unless a read quorum has failed alike: then the cause is in the log, which all share.
-fn cannot_be_built(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Option<String> {
-    if failures.len() < reader.segments.len() {
+/// Of a share, three holders must have failed for that.
+fn cannot_be_built(
+    reader: &PageReader,
+    share: Option<Share>,
+    failures: &[(usize, SegmentFailure)],
+) -> Option<String> {
+    if failures.len() < reader.holders(share).len() {
         return None;
     }
     let (mut message, mut failed, mut is_any_unreachable) = (None, Vec::new(), false);
@@ -242,7 +256,11 @@ fn cannot_be_built(reader: &PageReader, failures: &[(usize, SegmentFailure)]) ->
         }
     }
     let quorum = QuorumSet::of(&reader.attachment().membership);
-    message.filter(|_| !is_any_unreachable || quorum.is_read_quorum(|segment| failed.contains(&segment)))
+    let is_in_the_log = match share {
+        Some(_) => failed.len() >= ZONES,
+        None => quorum.is_read_quorum(|segment| failed.contains(&segment)),
+    };
+    message.filter(|_| !is_any_unreachable || is_in_the_log)
 }
 
 fn describe(reader: &PageReader, failures: &[(usize, SegmentFailure)]) -> Vec<String> {

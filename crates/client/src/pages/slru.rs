@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::v1;
-use types::{Lsn, SlruKind};
+use types::{Lsn, PageKey, SlruKind};
 
 use super::questions::{ask_for_pages, context};
 use super::read::{self, Question, SegmentFailure};
@@ -39,6 +39,10 @@ impl Question for SlruRequest<'_> {
 
     fn patience(&self) -> Duration {
         self.timeout
+    }
+
+    fn page(&self) -> Option<PageKey> {
+        None
     }
 
     fn pages(answer: &Pages) -> usize {

@@ -22,7 +22,10 @@ pub(crate) struct Roster {
     pub volume: VolumeId,
     /// As the segments know it.
     pub membership: Membership,
+    /// The voters.
     found: BTreeMap<SegmentId, Found>,
+    /// They take no part in a takeover.
+    page_members: BTreeMap<SegmentId, Found>,
 }
 
 #[derive(Clone, Debug)]
@@ -124,19 +127,25 @@ impl Found {
 
 impl Roster {
     pub fn of(located: &LocatedVolume) -> Roster {
-        let found = located.membership.members.iter().filter_map(|member| {
+        let found = located.membership.all_members().filter_map(|member| {
             let (node, report) = located.place_of(member)?;
             Some((member.segment, Found::of(node.clone(), report, member.segment)))
         });
+        let (found, page_members) = found.partition(|(segment, _)| located.membership.is_voter(*segment));
         Roster {
             volume: located.volume,
             membership: located.membership.clone(),
-            found: found.collect(),
+            found,
+            page_members,
         }
     }
 
     pub fn node(&self, segment: SegmentId) -> Option<&NodeClient> {
-        self.found.get(&segment).map(|found| &found.node)
+        self.any_member(segment).map(|found| &found.node)
+    }
+
+    fn any_member(&self, segment: SegmentId) -> Option<&Found> {
+        self.found.get(&segment).or(self.page_members.get(&segment))
     }
 
     pub fn segments(&self) -> impl Iterator<Item = (SegmentId, &NodeClient)> {
@@ -195,8 +204,11 @@ impl Roster {
 
     /// Returns the history without the entries that no member needs, if that is worth it.
     pub fn shortened(&self, history: &History) -> Option<History> {
-        let needs = self.membership.members.iter().map(|member| {
-            let status = self.voter(member.segment)?;
+        let needs = self.membership.all_members().map(|member| {
+            let found = self
+                .any_member(member.segment)
+                .filter(|found| found.problem.is_none())?;
+            let status = found.status.as_deref()?;
             Some(HistoryNeed {
                 history: &status.history,
                 from: status.history_needed_from?,
@@ -263,12 +275,12 @@ impl Roster {
     /// known addresses.
     pub fn reachable_membership(&self) -> Membership {
         let mut membership = self.membership.clone();
-        for (&segment, found) in &self.found {
+        for (&segment, found) in self.found.iter().chain(&self.page_members) {
             if let Some(status) = &found.status {
                 membership.found(segment, &status.az, &found.node.address);
             }
         }
-        if membership.members != self.membership.members {
+        if membership != self.membership {
             membership.address_revision = membership.address_revision.saturating_add(1);
         }
         membership

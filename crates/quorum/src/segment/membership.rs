@@ -3,7 +3,7 @@
 //! Only the holder of the promised epoch changes it, and a change is persisted before it is answered. Addresses are hints
 //! on which nothing depends, so they are persisted with the next refresh of the metadata.
 
-use types::Membership;
+use types::{Epoch, Membership, Share};
 
 use super::{Command, SegmentMachine, Step};
 use crate::{Monotonic, Refusal, Refused, RequestContext};
@@ -30,6 +30,18 @@ impl SegmentMachine {
         }
         self.check_stamp(membership, now)?;
         Ok(self.persist_if_higher(membership))
+    }
+
+    /// Returns the share that the membership gives this segment, or `None` if it does not name it.
+    pub fn share(&self) -> Option<Share> {
+        let membership = &self.meta.assignment.as_ref()?.membership;
+        Some(membership.member(self.meta.segment)?.share)
+    }
+
+    /// Returns the share to which the store may narrow, because the writer of `epoch` has permitted that under this version of its membership.
+    pub fn permitted_share(&self, epoch: Epoch, version: u64) -> Option<Share> {
+        let membership = &self.meta.assignment.as_ref()?.membership;
+        self.share().filter(|_| membership.rank() == (epoch, version))
     }
 
     /// Checks that a request of the promised epoch's writer is counted under no lower membership than the known one.

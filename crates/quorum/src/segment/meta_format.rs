@@ -3,7 +3,7 @@
 //! ```text
 //! offset bytes
 //!      0     8  magic "PGQSEGM\n"
-//!      8     4  format version, 5
+//!      8     4  format version: 6 for a volume with shares, otherwise 5
 //!     12     4  bytes of the body
 //!     16     4  CRC-32C of the body
 //!     20     -  body, in this order:
@@ -22,6 +22,8 @@
 //! epoch: u64, uuid            owner: uuid, text
 //! membership: stamp epoch, u64 version, u64 address revision, u32 count,
 //!             each: segment uuid, node text, az text, address text, way u8 (stays, leaves, joins)
+//!             in format 6, each member ends with its share u8 (`Share::number`), and these follow:
+//!             u32 count, the page members in the same form, u32 number of shares
 //! facts: u64 system identifier, u32 timeline, u32 segment bytes, u8 checksums,
 //!        u32 control version, u32 catalog version, u32 major
 //! ```
@@ -36,14 +38,16 @@
 
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    SegmentId, SegmentMember, UnsupportedMajor, VolumeId, Way, is_wal_segment_size,
+    SegmentId, SegmentMember, Share, ShareCount, UnsupportedMajor, VolumeId, Way, is_wal_segment_size,
 };
 use uuid::Uuid;
 
 use super::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
 
 const MAGIC: &[u8; 8] = b"PGQSEGM\n";
-pub const VERSION: u32 = 5;
+/// The highest format that can be read.
+pub const VERSION: u32 = 6;
+const VERSION_WITHOUT_SHARES: u32 = 5;
 const OLDEST_VERSION: u32 = 1;
 const HEADER_BYTES: usize = 20;
 
@@ -105,7 +109,11 @@ pub fn encode_meta(meta: &SegmentMeta) -> Vec<u8> {
     let body = body.0;
     let mut file = Vec::with_capacity(HEADER_BYTES + body.len());
     file.extend_from_slice(MAGIC);
-    file.extend_from_slice(&VERSION.to_le_bytes());
+    let version = match &meta.assignment {
+        Some(assignment) if assignment.membership.has_shares() => VERSION,
+        _ => VERSION_WITHOUT_SHARES,
+    };
+    file.extend_from_slice(&version.to_le_bytes());
     file.extend_from_slice(&(body.len() as u32).to_le_bytes());
     file.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
     file.extend_from_slice(&body);
@@ -237,13 +245,22 @@ impl Writer {
         self.epoch(membership.stamp);
         self.u64(membership.version);
         self.u64(membership.address_revision);
-        self.u32(membership.members.len() as u32);
-        for member in &membership.members {
+        self.members(&membership.members, membership.has_shares());
+        if membership.has_shares() {
+            self.members(&membership.page_members, true);
+            self.u32(membership.share_count.get());
+        }
+    }
+
+    fn members(&mut self, members: &[SegmentMember], has_shares: bool) {
+        self.u32(members.len() as u32);
+        for member in members {
             self.uuid(member.segment.0);
             self.text(&member.node.0);
             self.text(&member.az.0);
             self.text(&member.address);
             self.0.push(member.way as u8);
+            self.0.extend(has_shares.then_some(member.share.number()));
         }
     }
 
@@ -358,6 +375,31 @@ impl Reader<'_> {
         };
         let version = self.u64()?;
         let address_revision = if self.version == 1 { 0 } else { self.u64()? };
+        let mut membership = Membership {
+            stamp,
+            version,
+            address_revision,
+            ..Membership::first(self.members()?)
+        };
+        if self.version > VERSION_WITHOUT_SHARES {
+            membership.page_members = self.members()?;
+            let count = ShareCount::try_from(self.u32()?).ok();
+            membership.share_count = count
+                .filter(|count| *count > ShareCount::ONE)
+                .ok_or_else(|| self.wrong("an invalid number of shares"))?;
+        }
+        Ok(membership)
+    }
+
+    fn share(&mut self) -> Result<Share, MetaError> {
+        if self.version <= VERSION_WITHOUT_SHARES {
+            return Ok(Share::WHOLE);
+        }
+        let [number] = self.take()?;
+        Share::from_number(number.into()).ok_or_else(|| self.wrong("an invalid share"))
+    }
+
+    fn members(&mut self) -> Result<Vec<SegmentMember>, MetaError> {
         let count = self.u32()?;
         let mut members = Vec::new();
         for _ in 0..count {
@@ -371,14 +413,10 @@ impl Reader<'_> {
                 } else {
                     self.way()?
                 },
+                share: self.share()?,
             });
         }
-        Ok(Membership {
-            stamp,
-            version,
-            address_revision,
-            members,
-        })
+        Ok(members)
     }
 
     fn way(&mut self) -> Result<Way, MetaError> {
@@ -440,6 +478,7 @@ mod tests {
                         az: AzName("az1".into()),
                         address: "127.0.0.1:7101".into(),
                         way: Way::Leaves,
+                        share: types::Share::WHOLE,
                     }])
                 },
             }),
@@ -511,10 +550,25 @@ mod tests {
     #[test]
     fn earlier_formats_with_the_same_layout_are_read() {
         let file = encode_meta(&full());
-        assert_eq!(u32::from(file[8]), VERSION);
+        assert_eq!(u32::from(file[8]), VERSION_WITHOUT_SHARES);
         for format in [3, 4] {
             assert_eq!(decode_meta(&file_of(format, &file[HEADER_BYTES..])), Ok(full()));
         }
+    }
+
+    #[test]
+    fn only_a_volume_with_shares_has_format_6() {
+        let membership = crate::shares::tests::volume(4);
+        let meta = SegmentMeta {
+            assignment: Some(Assignment {
+                volume: VolumeId::random(),
+                system_identifier: 7,
+                membership,
+            }),
+            ..SegmentMeta::formatted(NodeName("a0".into()), SegmentId::random())
+        };
+        let file = encode_meta(&meta);
+        assert_eq!((file[8], decode_meta(&file)), (6, Ok(meta)));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    SegmentId, SegmentMember, VolumeId, Way,
+    SegmentId, SegmentMember, Share, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -70,6 +70,7 @@ fn segment_without_base(lease_length: Duration) -> SegmentMachine {
         az: AzName("az1".into()),
         address: String::new(),
         way: Way::Stays,
+        share: Share::WHOLE,
     };
     let create = CreateRequest {
         volume: VOLUME,

@@ -17,7 +17,7 @@
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
-use types::{ComputeId, Membership, Owner, SegmentId, SegmentMember, VolumeId, Way};
+use types::{ComputeId, Membership, NodeName, Owner, SegmentId, SegmentMember, Share, VolumeId, Way};
 use uuid::Uuid;
 
 use super::heal::Candidate;
@@ -87,10 +87,12 @@ pub fn survivors(
 /// there are no other nodes.
 pub fn place(old: &Membership, survivors: &[SegmentMember], candidates: &[Candidate]) -> Vec<Candidate> {
     let mut taken = Vec::from_iter(survivors.iter().map(|member| (&member.node, &member.az)));
+    let has_page_member = |node: &NodeName| old.page_members.iter().any(|member| member.node == *node);
     let next = || {
         let free = candidates
             .iter()
-            .filter(|candidate| taken.iter().all(|(node, _)| **node != candidate.node));
+            .filter(|candidate| taken.iter().all(|(node, _)| **node != candidate.node))
+            .filter(|candidate| !has_page_member(&candidate.node));
         let best = free.min_by_key(|candidate| {
             let in_zone = taken.iter().filter(|(_, az)| **az == candidate.az).count();
             let is_new_zone = old.members.iter().all(|member| member.az != candidate.az);
@@ -101,6 +103,31 @@ pub fn place(old: &Membership, survivors: &[SegmentMember], candidates: &[Candid
         Some(best.clone())
     };
     std::iter::from_fn(next).take(survivors.len()).collect()
+}
+
+/// Gives each new member the share of a lost voter, if possible one that its zone lacks.
+fn with_lost_shares(
+    old: &Membership,
+    survivors: &[SegmentMember],
+    new: Vec<SegmentMember>,
+) -> Vec<SegmentMember> {
+    let is_lost = |member: &&SegmentMember| survivors.iter().all(|other| other.segment != member.segment);
+    let mut lost = Vec::from_iter(old.new_set().filter(is_lost).map(|member| member.share));
+    let mut members = survivors.to_vec();
+    let mut open = new;
+    // A zone with a survivor has less choice.
+    open.sort_by_key(|member| survivors.iter().all(|other| other.az != member.az));
+    for member in open {
+        let is_in_zone = |share: Share| {
+            members
+                .iter()
+                .any(|other| other.az == member.az && other.share == share)
+        };
+        lost.sort_by_key(|share| !is_in_zone(*share));
+        let share = lost.pop().unwrap_or_default();
+        members.push(SegmentMember { share, ..member });
+    }
+    members
 }
 
 /// The kinds of a rebuild's requests, in their order.
@@ -172,7 +199,10 @@ impl Rebuild {
         .collect();
         let new = Membership {
             version: old.version + 1,
-            members: [survivors, unassigned].concat(),
+            members: match old.has_shares() {
+                true => with_lost_shares(&old, &survivors, unassigned),
+                false => [survivors, unassigned].concat(),
+            },
             ..takeover.membership()
         };
         Rebuild {

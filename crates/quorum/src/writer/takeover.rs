@@ -327,6 +327,7 @@ mod tests {
             az: AzName("az1".into()),
             address: String::new(),
             way: Way::Stays,
+            share: types::Share::WHOLE,
         };
         Membership::first((1..=6).map(member).collect())
     }

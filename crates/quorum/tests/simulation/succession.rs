@@ -13,7 +13,8 @@ use quorum::{Monotonic, QuorumSet, RequestContext};
 use testkit::Random;
 use testkit::seeds::{for_each_seed, seeds};
 use types::{
-    AzName, ComputeId, Epoch, Lsn, Membership, NodeName, Owner, SegmentId, SegmentMember, VolumeId, Way,
+    AzName, ComputeId, Epoch, Lsn, Membership, NodeName, Owner, SegmentId, SegmentMember, Share, VolumeId,
+    Way,
 };
 use uuid::Uuid;
 
@@ -51,6 +52,7 @@ fn new_node(node: usize) -> SegmentMachine {
         az: AzName(format!("az{}", node / 2)),
         address: format!("n{node}:1"),
         way: Way::Stays,
+        share: Share::WHOLE,
     };
     let meta = SegmentMeta::formatted(member(node).node, segment(node));
     let mut machine =

@@ -5,7 +5,7 @@ use quorum::segment::{AppendHeader, CreateRequest};
 use quorum::writer::{Attempt, Takeover};
 use types::{
     AzName, Base, ClusterFacts, ComputeId, Epoch, Lsn, Membership, NodeName, Owner, SegmentId, SegmentMember,
-    VolumeId, Way,
+    Share, VolumeId, Way,
 };
 use uuid::Uuid;
 
@@ -54,6 +54,7 @@ pub fn member(segment: usize, node: usize) -> SegmentMember {
         az: AzName((node % ZONES).to_string()),
         address: String::new(),
         way: Way::Stays,
+        share: Share::WHOLE,
     }
 }
 

@@ -31,9 +31,9 @@ pub async fn hold(
             }
             Err(error) => return Err(error),
             Ok(held) => {
-                if lsn > durable {
-                    // The other members would wait for log that never comes.
-                    attachment.membership.members = held.members().cloned().collect();
+                if lsn > durable || attachment.membership.has_shares() {
+                    // The other members would wait for log that never comes, or may give up pages in a split.
+                    attachment.membership = held.among(&attachment.membership);
                 }
                 return Ok((attachment, held));
             }

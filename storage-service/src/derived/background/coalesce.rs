@@ -24,6 +24,7 @@ use types::{BLOCK_SIZE, Lsn, PageKey};
 use uuid::Uuid;
 
 use super::cleanup::{self, Leftovers};
+use super::narrow::Narrowing;
 use super::past;
 use crate::derived::engine::{BackgroundWork, Counters, Engine};
 use crate::derived::error::DerivedError;
@@ -56,6 +57,7 @@ const WORK_BETWEEN_RESTS: Duration = Duration::from_micros(500);
 pub fn run(engine: &Arc<Engine>) {
     let activity = Activity::default();
     let mut leftovers = Leftovers::default();
+    let mut narrowing = Narrowing::resume(engine);
     let mut size = RoundSize::random();
     let mut reclaim_at = Instant::now() + RECLAIM_INTERVAL;
     while !engine.is_stopping() {
@@ -66,13 +68,14 @@ pub fn run(engine: &Arc<Engine>) {
             let pause = reclaim_space(engine, &activity);
             reclaim_at = Instant::now() + pause;
         }
+        let is_narrowing = narrow(engine, &mut narrowing, &activity);
         let quiet_for = activity.quiet_for(engine);
         let applied = engine.state.read().applied;
         let is_out_of_turn = quiet_for >= engine.settings.idle_before_round || is_wanted(engine, applied);
         match due_target(engine, quiet_for, size) {
             None => match clean_up(engine, &mut leftovers) {
-                Ok(true) => {}
-                Ok(false) => wait_for_work(engine),
+                Ok(false) if !is_narrowing => wait_for_work(engine),
+                Ok(_) => {}
                 Err(error) => {
                     engine.set_failure(BackgroundWork::Coalescing, &error);
                     engine.pause(RETRY_PAUSE);
@@ -96,6 +99,25 @@ pub fn run(engine: &Arc<Engine>) {
                     engine.pause(RETRY_PAUSE);
                 }
             },
+        }
+    }
+}
+
+/// Does a step of narrowing the store. Returns whether another one is due.
+fn narrow(engine: &Engine, narrowing: &mut Narrowing, activity: &Activity) -> bool {
+    let mut duty_cycle = DutyCycle::begin(engine, activity);
+    match narrowing.step(engine) {
+        Ok(is_due) => {
+            if is_due {
+                engine.settings.clock.note_activity();
+                duty_cycle.rest();
+            }
+            is_due
+        }
+        Err(error) => {
+            engine.set_failure(BackgroundWork::Coalescing, &error);
+            engine.pause(RETRY_PAUSE);
+            false
         }
     }
 }
@@ -165,7 +187,9 @@ fn wait_for_work(engine: &Engine) {
             true => engine.settings.clock.idle_settings().interval,
             false => engine.settings.idle_before_round.clamp(POLL, IDLE_POLL),
         };
-        let is_awake = |wanted| wanted > applied || engine.is_stopping();
+        let permitted = *engine.permitted_share.lock();
+        let is_awake =
+            |wanted| wanted > applied || engine.is_stopping() || *engine.permitted_share.lock() != permitted;
         engine.store_demand.sleep(longest, is_awake);
     }
 }

@@ -224,7 +224,7 @@ impl Copy<'_> {
             return;
         };
         let hidden = self.resets.hidden_page(&key, self.at);
-        if block < blocks && lsn >= hidden {
+        if block < blocks && lsn >= hidden && self.engine.share().holds(&key) {
             let copy = PageKey::Relation {
                 rel: self.target(fork),
                 block,

@@ -312,6 +312,7 @@ fn publish(engine: &Engine, batch: IndexBatch<'_>, sizes: &mut SizeCache, cuts: 
         sizes.clear();
         return;
     }
+    batch.changes.keep_share(engine.share());
     batch.changes.apply_to(&mut state);
     state.indexed = batch.mark.lsn;
     let needed = state.round_target;

@@ -4,6 +4,7 @@ pub mod cleanup;
 pub mod coalesce;
 pub mod copy_database;
 pub mod ingest;
+mod narrow;
 mod past;
 mod thread;
 

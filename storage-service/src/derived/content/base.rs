@@ -1,9 +1,11 @@
 //! The base that a volume began with.
 
 use serde::{Deserialize, Serialize};
-use types::{Base, ClusterFacts, Lsn, is_wal_segment_size};
+use types::{Base, ClusterFacts, Lsn, Share, is_wal_segment_size};
 
 use crate::derived::error::DerivedError;
+use crate::derived::state::meta_key::{MetaKey, VolumeItem, encode_value};
+use crate::derived::store::{PageStore, Space, StoreBatch};
 
 /// A complete import.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -16,6 +18,12 @@ pub struct ImportedBase {
     /// In a clone, the end of the log that it has from its original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forked_at: Option<Lsn>,
+    /// The pages that the store has. All others are refused.
+    #[serde(default, skip_serializing_if = "Share::is_whole")]
+    pub share: Share,
+    /// Whether pages outside the share have yet to be deleted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_narrowing: bool,
 }
 
 /// The position in the log at which a copied store begins.
@@ -29,6 +37,16 @@ impl ImportedBase {
     /// Returns the LSN of the store's initial content. The log is needed from there on.
     pub fn begin(&self) -> Lsn {
         self.copied.map_or(self.base.lsn, |copied| copied.at)
+    }
+
+    /// Durably makes this the base of a store.
+    pub(crate) fn persist(self, store: &dyn PageStore) -> Result<(), DerivedError> {
+        let mut batch = StoreBatch::default();
+        let key = MetaKey::Volume(VolumeItem::Base).to_bytes();
+        let value = encode_value(&Some(self.to_bytes().into()));
+        batch.put(Space::Meta, &key, self.begin(), value);
+        store.commit(batch)?;
+        Ok(store.flush(Space::Meta)?)
     }
 
     pub fn to_bytes(self) -> Vec<u8> {
@@ -71,6 +89,8 @@ mod tests {
             },
             copied: None,
             forked_at: None,
+            share: Share::WHOLE,
+            is_narrowing: false,
         }
     }
 

@@ -237,7 +237,11 @@ impl Import {
                 rest.len()
             )));
         }
-        for (number, page) in (first..).zip(pages) {
+        let share = self.base.share;
+        for (number, page) in (first..)
+            .zip(pages)
+            .filter(|(number, _)| share.holds(&key(*number)))
+        {
             let stored = StoredPage::from_page(Box::new(*page)).to_bytes();
             self.put_page(&key(number), stored);
         }

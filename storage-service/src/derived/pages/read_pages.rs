@@ -105,6 +105,7 @@ fn plan(engine: &Engine, keys: &[PageKey], at: Lsn) -> Result<(Plan, Box<dyn Sto
     if at > state.indexed {
         return Err(engine.not_indexed(at, state.indexed));
     }
+    engine.check_share(&state, keys)?;
     let view = engine.store.view();
     let Some((mut plan, round)) = state.plan_in_past(keys, at) else {
         return Ok((state.plan(keys, at), view));

@@ -24,6 +24,7 @@ pub fn take_copy(engine: &Engine, key: PageKey, copy: &Page, at: Lsn) -> Result<
         if at > known {
             return Err(engine.not_indexed(at, known));
         }
+        engine.check_share(&state, &[key])?;
         (state.plan(&[key], at), engine.store.view())
     };
     let built = build(

@@ -41,11 +41,23 @@ pub fn unchanged(
         if at > state.indexed {
             return Err(engine.not_indexed(at, state.indexed));
         }
+        engine.check_share(
+            &state,
+            &[PageKey::Relation {
+                rel: fork,
+                block: first_block,
+            }],
+        )?;
+        // The range may reach into the stripe of another share.
+        let share = engine.share();
         let look = |block| {
             let key = PageKey::Relation { rel: fork, block };
             InMemory {
                 last_change: state.index.last_change(&key),
-                hidden_below: state.resets.hidden_page(&key, state.indexed),
+                hidden_below: match share.holds(&key) {
+                    true => state.resets.hidden_page(&key, state.indexed),
+                    false => Lsn::MAX,
+                },
             }
         };
         let in_memory: Vec<InMemory> = (first_block..end_block).map(look).collect();

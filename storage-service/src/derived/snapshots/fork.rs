@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use types::Lsn;
+use types::{Lsn, Share};
 
 use super::Snapshot;
 use super::make::fill_root;
@@ -11,9 +11,8 @@ use crate::derived::content::import::{
     COPY_PREFIX, current_store, io_error, make_directory, replace_current, sync_directory,
 };
 use crate::derived::engine::{open_store, recover};
-use crate::derived::state::meta_key::{MetaKey, VolumeItem, encode_value};
 use crate::derived::store::{PageStore, Space, StoreBatch};
-use crate::derived::{DerivedError, DerivedSettings};
+use crate::derived::{DerivedError, DerivedSettings, ImportedBase};
 
 /// The page store of a snapshot, open without a log. Its functions block on disk I/O.
 pub struct OpenSnapshot(Box<dyn PageStore>);
@@ -90,6 +89,21 @@ impl OpenSnapshot {
         Ok(())
     }
 
+    /// Durably narrows the store to `share`. The other pages are deleted when it is in service.
+    ///
+    /// # Errors
+    /// The store lacks pages of that share, or fails.
+    pub fn narrow(&self, share: Share) -> Result<(), DerivedError> {
+        let snapshot = self.place()?;
+        snapshot.check_share(share)?;
+        let base = ImportedBase {
+            share,
+            is_narrowing: snapshot.base.is_narrowing || snapshot.base.share != share,
+            ..snapshot.base
+        };
+        base.persist(self.0.as_ref())
+    }
+
     /// Durably makes this the store of a clone that forks at `lsn`. Returns the start of the WAL segment in which a replica
     /// would begin to replay, as of the persisted position. The log is needed from there on.
     ///
@@ -99,16 +113,7 @@ impl OpenSnapshot {
         let (mut base, state) = recover(self.0.view().as_ref())?;
         base.facts.system_identifier = system_identifier;
         base.forked_at = Some(lsn);
-        let mut batch = StoreBatch::default();
-        let key = MetaKey::Volume(VolumeItem::Base).to_bytes();
-        batch.put(
-            Space::Meta,
-            &key,
-            base.begin(),
-            encode_value(&Some(base.to_bytes().into())),
-        );
-        self.0.commit(batch)?;
-        self.0.flush(Space::Meta)?;
+        base.persist(self.0.as_ref())?;
         let mark = state.mark_at_or_below(state.applied);
         let redo = mark.map_or(Lsn::INVALID, |mark| mark.checkpoint.checkpoint.redo);
         Ok(Lsn(redo.0 - redo.0 % u64::from(base.facts.wal_segment_bytes)))

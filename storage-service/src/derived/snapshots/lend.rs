@@ -126,7 +126,7 @@ impl Derived {
         id: Uuid,
     ) -> Result<(Snapshot, SnapshotListing), DerivedError> {
         let snapshot = self.snapshot_store(directory)?;
-        let listing = SnapshotListing::of(directory, id, snapshot.applied);
+        let listing = SnapshotListing::of(directory, id, &snapshot);
         Ok((
             snapshot,
             listing.map_err(|error| io_error("reading", directory, &error))?,

@@ -10,10 +10,14 @@ use serde::{Deserialize, Serialize};
 use types::Lsn;
 use uuid::Uuid;
 
+use super::Snapshot;
+
 /// The engine whose files a snapshot consists of, and the form of the pages in them.
 const FORMAT: &str = "fjall 3, lz4";
+/// The same with the pages of one share only. A program that does not know shares would read the others as zeros.
+const FORMAT_OF_SHARE: &str = "fjall 3, lz4, share";
 /// The formats that can be read.
-pub const FORMATS: [&str; 2] = [FORMAT, "fjall 3"];
+pub const FORMATS: [&str; 3] = [FORMAT, "fjall 3", FORMAT_OF_SHARE];
 const MAX_PATH_BYTES: usize = 128;
 
 /// The description of a snapshot for a peer that copies it.
@@ -36,7 +40,7 @@ pub struct ListedFile {
 }
 
 impl SnapshotListing {
-    pub(super) fn of(directory: &Path, id: Uuid, applied: Lsn) -> io::Result<SnapshotListing> {
+    pub(super) fn of(directory: &Path, id: Uuid, snapshot: &Snapshot) -> io::Result<SnapshotListing> {
         let mut files = Vec::new();
         let mut folders = vec![String::new()];
         while let Some(folder) = folders.pop() {
@@ -56,8 +60,11 @@ impl SnapshotListing {
         }
         Ok(SnapshotListing {
             id,
-            format: FORMAT.to_owned(),
-            applied,
+            format: match snapshot.base.share.is_whole() {
+                true => FORMAT.to_owned(),
+                false => FORMAT_OF_SHARE.to_owned(),
+            },
+            applied: snapshot.applied,
             files,
         })
     }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use types::Lsn;
+use types::{Lsn, Share};
 
 use crate::derived::content::import::{STORE_PREFIX, make_directory, replace_current};
 use crate::derived::engine::recover;
@@ -33,6 +33,17 @@ impl Snapshot {
             return Err(DerivedError::NoSnapshot(why));
         }
         Ok(())
+    }
+
+    /// Checks that the snapshot has all pages of `share`.
+    pub(super) fn check_share(&self, share: Share) -> Result<(), DerivedError> {
+        match self.base.share.covers(share) {
+            true => Ok(()),
+            false => Err(DerivedError::NoSnapshot(format!(
+                "it has share {}, but share {share} is needed",
+                self.base.share
+            ))),
+        }
     }
 
     /// Reads the place from a store.

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use types::{Base, Lsn, SegmentId};
+use types::{Base, Lsn, SegmentId, Share};
 
 use super::{Siblings, Snapshot, SnapshotListing, remove_directory};
 use crate::derived::content::import::{
@@ -242,6 +242,20 @@ impl Derived {
         base: Base,
         log_begin: Lsn,
     ) -> Result<(), DerivedError> {
+        self.finish_copy_of_share(incoming, base, log_begin, Share::WHOLE)
+    }
+
+    /// Like [`Derived::finish_copy`], for a member that needs only the pages of `share`.
+    ///
+    /// # Errors
+    /// The same, or the copy lacks some of these pages.
+    pub fn finish_copy_of_share(
+        &self,
+        incoming: IncomingSnapshot,
+        base: Base,
+        log_begin: Lsn,
+        share: Share,
+    ) -> Result<(), DerivedError> {
         assert!(incoming.is_complete(), "files of the snapshot are missing");
         let mut import = self.import.lock();
         if *self.is_shut_down.borrow() {
@@ -259,7 +273,7 @@ impl Derived {
             .map_err(|error| io_error("making", &directory, &error))?;
         self.abandon_copy();
         sync_directory(&self.root)?;
-        self.check_copy(&directory, base, log_begin)
+        self.check_copy(&directory, base, log_begin, share)
             .inspect_err(|_| remove_directory(&directory))?;
         replace_current(&self.root, &name)?;
         self.open_current()?;
@@ -269,7 +283,13 @@ impl Derived {
         Ok(())
     }
 
-    fn check_copy(&self, directory: &Path, base: Base, log_begin: Lsn) -> Result<(), DerivedError> {
+    fn check_copy(
+        &self,
+        directory: &Path,
+        base: Base,
+        log_begin: Lsn,
+        share: Share,
+    ) -> Result<(), DerivedError> {
         let store = open_store(directory, &self.settings)?;
         let snapshot = Snapshot::of(store.view().as_ref())?;
         let view = *self.view.borrow();
@@ -282,6 +302,7 @@ impl Derived {
                 "it is ahead of the durable log here".to_owned(),
             ));
         }
+        snapshot.check_share(share)?;
         snapshot.check_log(log_begin)
     }
 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use types::{DatabaseKey, ForkNumber, Lsn, PageKey, PgMajor, RelFileNode, RelFork};
+use types::{DatabaseKey, ForkNumber, Lsn, PageKey, PgMajor, RelFileNode, RelFork, Share};
 use wal::{MetaChange, PageEffect, RedoContext};
 
 use super::index::IndexEntry;
@@ -100,6 +100,13 @@ impl Changes {
     /// Adds metadata that does not come from an effect.
     pub fn put(&mut self, lsn: Lsn, key: MetaKey, value: MetaValue) {
         self.metas.push((lsn, key, value));
+    }
+
+    /// Forgets the changes to pages outside `share`. Sizes and all other state stay, because redo needs only one record and one page.
+    pub fn keep_share(&mut self, share: Share) {
+        if !share.is_whole() {
+            self.pages.retain(|(key, _)| share.holds(key));
+        }
     }
 
     /// Makes the changes visible to reads and removes them from this run.

@@ -116,6 +116,14 @@ impl Segments {
         Ok(())
     }
 
+    /// Returns the size of the largest segment that [`Segments::add_empty`] would take. Blocks.
+    pub fn room_bytes(&self) -> u64 {
+        let reserve = self.dir.room().map_or(0, |room| room.total_bytes / 10);
+        let usable = self.free_bytes().saturating_sub(reserve) / ROOM_PERCENT * 100;
+        let limit = self.config.max_segment_bytes.unwrap_or(u64::MAX);
+        usable.saturating_sub(self.config.log.file_bytes).min(limit)
+    }
+
     /// Checks that a segment of this size would be within the node's limit.
     pub(super) fn check_segment_limit(&self, needed_bytes: u64) -> Result<(), NoAnswer> {
         match self.config.max_segment_bytes {

@@ -162,7 +162,10 @@ fn link_pages(
     root: &Path,
 ) -> Result<Option<Snapshot>, DerivedError> {
     let (derived, until) = (&original.derived, until.unwrap_or(Lsn::MAX));
-    if derived.base().is_some() && derived.damage().is_none() && derived.applied_lsn() <= until {
+    let is_intact = derived
+        .share()
+        .is_some_and(|share| share.covers(original.segment.share()));
+    if is_intact && derived.applied_lsn() <= until {
         let snapshot = derived.snapshot(root)?;
         if snapshot.applied <= until {
             return Ok(Some(snapshot));

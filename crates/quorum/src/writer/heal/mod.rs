@@ -13,10 +13,16 @@
 //! * Two memberships in a row have a set in common.
 //! * A set is left alone only if a write quorum of it has the VDL and the pages.
 //!
+//! `holders` has the rules for page members and splits.
+//!
 //! Time decides only when a replacement is worth its cost.
 
+#[cfg(test)]
+mod holder_tests;
+mod holders;
 mod placement;
 mod planner;
+mod split_plan;
 #[cfg(test)]
 mod tests;
 
@@ -25,8 +31,10 @@ use std::fmt;
 
 use types::{Lsn, Membership, SegmentId, SegmentMember, Way};
 
-pub use placement::{Candidate, rank_candidates};
+pub use holders::{HolderDecision, halved, with_page_members};
+pub use placement::{Candidate, may_hold, rank_candidates};
 pub use planner::Planner;
+pub use split_plan::{SplitObstacle, SplitStep, plan_split};
 
 /// The most members that one change replaces. With more missing, there is no write quorum.
 pub const MAX_REPLACEMENTS: usize = 2;
@@ -65,7 +73,7 @@ pub struct VolumeView {
     pub membership: Membership,
     /// Everything that was ever acknowledged is below this, so it is at least the epoch's start.
     pub vdl: Lsn,
-    /// One entry for each member.
+    /// One entry for each voter and each page member.
     pub members: BTreeMap<SegmentId, MemberView>,
 }
 
@@ -103,6 +111,7 @@ pub enum Waiting {
     Log,
     Pages,
     Upgrade,
+    Zones,
 }
 
 impl fmt::Display for Waiting {
@@ -114,6 +123,7 @@ impl fmt::Display for Waiting {
             Waiting::Log => "waiting for a member to get the log",
             Waiting::Pages => "waiting for a member to get the pages",
             Waiting::Upgrade => "waiting for a member's node to get a newer quorumd",
+            Waiting::Zones => "waiting for each share to have a member in each of three zones",
         })
     }
 }
@@ -147,6 +157,6 @@ fn next_membership<'a>(current: &Membership, set: impl Iterator<Item = &'a Segme
     Membership {
         version: current.version + 1,
         members: set.map(staying).collect(),
-        ..*current
+        ..current.clone()
     }
 }

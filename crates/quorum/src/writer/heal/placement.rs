@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use types::{AzName, NodeName, SegmentMember};
+use types::{AzName, Membership, NodeName, SegmentMember, Way};
 
 use super::Cause;
 
@@ -19,6 +19,10 @@ impl Cause {
     /// Returns the explanation for people if [`rank_candidates`] finds no node.
     pub fn lack_of_node(&self, old: &SegmentMember) -> String {
         match self {
+            Cause::Ordered(address) if !old.share.is_whole() => format!(
+                "{address} does not answer, is draining, has a member already, or is in another zone that holds share {}",
+                old.share
+            ),
             Cause::Ordered(address) => {
                 format!("{address} does not answer, is draining, or has a member already")
             }
@@ -30,6 +34,14 @@ impl Cause {
             }
         }
     }
+}
+
+/// Whether the successor of `old` may be in the zone `az`: no zone gets a share twice.
+pub fn may_hold(membership: &Membership, old: &SegmentMember, az: &AzName) -> bool {
+    let mut others = membership.holders(old.share);
+    !membership.has_shares()
+        || *az == old.az
+        || others.all(|other| other.az != *az || other.way != Way::Stays)
 }
 
 /// Returns the nodes that may take the place of `old`, the best one first: its own if only the segment is gone, then the

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use types::{Lsn, Membership, SegmentId, Way};
+use types::{Lsn, Membership, SegmentId, ShareCount, Way};
 
 use super::{Cause, Condition, Decision, MAX_REPLACEMENTS, MemberView, VolumeView, Waiting, next_membership};
 use crate::{Monotonic, QuorumSet};
@@ -11,7 +11,7 @@ use crate::{Monotonic, QuorumSet};
 /// How long to let a damaged segment try to mend itself.
 const DAMAGE_PATIENCE: Duration = Duration::from_secs(8);
 /// How long to wait for a new member that makes no progress. It has nothing that would be worth a longer wait.
-const JOIN_PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const JOIN_PATIENCE: Duration = Duration::from_secs(20);
 /// How long to keep an order whose change has not begun. The operator's tool repeats it.
 const ORDER_LIFETIME: Duration = Duration::from_secs(10);
 
@@ -24,6 +24,8 @@ pub struct Planner {
     conditions: BTreeMap<SegmentId, (Condition, Monotonic)>,
     /// The address for each member's replacement, and when it was ordered last.
     orders: BTreeMap<SegmentId, (String, Monotonic)>,
+    /// The number of shares that was ordered last, and when.
+    split_order: Option<(ShareCount, Monotonic)>,
     /// The version of the membership, and the VDL when it was first seen. A member that has passed this LSN has caught up.
     began: (u64, Lsn),
 }
@@ -34,7 +36,17 @@ impl Planner {
         self.orders.insert(member, (address, now));
     }
 
-    /// Returns the next step. A proposal is valid only as long as the writer counts under the membership in `view`.
+    /// Notes an operator's order to split the volume into `count` shares.
+    pub fn order_split(&mut self, count: ShareCount, now: Monotonic) {
+        self.split_order = Some((count, now));
+    }
+
+    pub(super) fn ordered_share_count(&self, now: Monotonic) -> Option<ShareCount> {
+        let (count, at) = self.split_order?;
+        (at.until(now) < ORDER_LIFETIME).then_some(count)
+    }
+
+    /// Returns the next step for the voters. A proposal is valid only as long as the writer counts under the membership in `view`.
     pub fn decide(&mut self, view: &VolumeView, now: Monotonic) -> Decision {
         self.observe(view, now);
         if !has_quorum(view, &view.membership, |member| member.has_membership) {
@@ -75,7 +87,11 @@ impl Planner {
         }
         let quorum = QuorumSet::of(&view.membership);
         let mut due: Vec<(SegmentId, Cause)> = Vec::new();
-        for (&segment, member) in &view.members {
+        let voters = || {
+            let members = view.members.iter();
+            members.filter(|(segment, _)| quorum.contains(**segment))
+        };
+        for (&segment, member) in voters() {
             let Some(cause) = self.cause(segment, now) else {
                 continue;
             };
@@ -89,7 +105,7 @@ impl Planner {
                 due.push((segment, cause));
             }
         }
-        let members = || view.members.values();
+        let members = || voters().map(|(_, member)| member);
         if !due.is_empty() {
             Decision::Replace(due)
         } else if members().any(is_too_new) {
@@ -134,8 +150,20 @@ impl Planner {
         if loses_pages && !is_urgent {
             return Decision::Wait(Waiting::Pages);
         }
-        self.obstacle(view, &new)
-            .map_or(Decision::Finish(new), Decision::Wait)
+        self.obstacle(view, &new).map_or_else(
+            || Decision::Finish(self.with_former_voters(view, new)),
+            Decision::Wait,
+        )
+    }
+
+    /// Adds the voters that leave as page members, as long as their share may need them.
+    fn with_former_voters(&self, view: &VolumeView, mut new: Membership) -> Membership {
+        for old in &view.membership.members {
+            if new.has_shares() && old.way == Way::Leaves && !self.is_dispensable(view, &new, old) {
+                new.page_members.push(old.clone());
+            }
+        }
+        new
     }
 
     /// Returns the reason why `set` may not become the only set yet.
@@ -146,11 +174,11 @@ impl Planner {
         (!has_quorum(view, set, |member| self.has_pages(member))).then_some(Waiting::Pages)
     }
 
-    fn has_pages(&self, member: &MemberView) -> bool {
+    pub(super) fn has_pages(&self, member: &MemberView) -> bool {
         is_voting(member) && member.indexed >= self.began.1
     }
 
-    fn cause(&self, segment: SegmentId, now: Monotonic) -> Option<Cause> {
+    pub(super) fn cause(&self, segment: SegmentId, now: Monotonic) -> Option<Cause> {
         match self.orders.get(&segment) {
             Some((address, _)) => Some(Cause::Ordered(address.clone())),
             None => self.failure(segment, self.replace_after?, now),
@@ -158,7 +186,7 @@ impl Planner {
     }
 
     /// Returns the member's failure, if it is certain or has lasted longer than `patience`.
-    fn failure(&self, segment: SegmentId, patience: Duration, now: Monotonic) -> Option<Cause> {
+    pub(super) fn failure(&self, segment: SegmentId, patience: Duration, now: Monotonic) -> Option<Cause> {
         let (condition, since) = self.conditions[&segment];
         let (cause, patience) = match condition {
             Condition::Voting | Condition::TooNew => return None,
@@ -171,7 +199,7 @@ impl Planner {
     }
 }
 
-fn is_voting(member: &MemberView) -> bool {
+pub(super) fn is_voting(member: &MemberView) -> bool {
     member.condition == Condition::Voting
 }
 
@@ -180,6 +208,10 @@ fn is_too_new(member: &MemberView) -> bool {
 }
 
 /// Whether the members of `membership` for which `has` returns true are a write quorum.
-fn has_quorum(view: &VolumeView, membership: &Membership, has: impl Fn(&MemberView) -> bool) -> bool {
+pub(super) fn has_quorum(
+    view: &VolumeView,
+    membership: &Membership,
+    has: impl Fn(&MemberView) -> bool,
+) -> bool {
     QuorumSet::of(membership).is_write_quorum(|segment| has(&view.members[&segment]))
 }

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use types::{AzName, NodeName};
+use types::{AzName, NodeName, Share};
 use uuid::Uuid;
 
 use super::*;
@@ -15,6 +15,7 @@ fn member(name: char) -> SegmentMember {
         az: AzName("az1".into()),
         address: name.into(),
         way: Way::Stays,
+        share: Share::WHOLE,
     }
 }
 
