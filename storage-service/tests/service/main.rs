@@ -16,6 +16,7 @@ mod derived_read_points;
 mod derived_reads;
 mod derived_refused;
 mod derived_relations;
+mod derived_shares;
 mod derived_support;
 mod derived_unchanged;
 mod derived_writeback;

@@ -136,3 +136,39 @@ fn a_node_of_protocol_version_2_can_read_only_the_facts_of_15() {
         assert_eq!(ClusterFacts::try_from(wire).is_ok(), pg_major == PgMajor::V15);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_old_writer_cannot_erase_the_shares() {
+    let six = Six::start().await;
+    let (config, two) = (six.config(), "2".parse().unwrap());
+    let volume = client::create_volume_with_shares(&config, FACTS.system_identifier, None, two, &|_| {});
+    let volume = volume.await.unwrap();
+    let writer = six.import_into_created().await;
+    let (segment, membership) = (six.segment(0), writer.attachment.membership.clone());
+    assert!(
+        v1::Membership::from(membership.clone()).members.is_empty(),
+        "an old program finds no members"
+    );
+
+    let epoch = types::Epoch {
+        number: 99,
+        writer: uuid::Uuid::new_v4(),
+    };
+    let context = quorum::RequestContext {
+        volume,
+        epoch,
+        ..writer.attachment.context(segment.id())
+    };
+    let old_promise = v1::PromiseRequest {
+        context: Some(context.into()),
+        owner: Some(writer.attachment.owner.clone().into()),
+        force: true,
+        ..Default::default()
+    };
+    let address = format!("http://{}", config.nodes[0]);
+    let mut node = v1::segment_client::SegmentClient::connect(address).await.unwrap();
+    let failure = node.promise(old_promise).await.unwrap_err();
+    assert!(failure.message().contains("upgrade pg_quorum"), "{failure}");
+    assert_eq!(segment.subscribe().borrow().promised, writer.attachment.epoch);
+    assert_eq!(segment.membership(), Some(membership));
+}
