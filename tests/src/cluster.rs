@@ -1,4 +1,4 @@
-//! Six node processes and one PostgreSQL server in a scratch directory.
+//! Six or more node processes and one PostgreSQL server in a scratch directory.
 
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
@@ -15,6 +15,9 @@ use crate::scratch::Scratch;
 use crate::sql;
 use crate::status::NodeStatus;
 use crate::watchdog::Watchdog;
+
+/// The zones of a cluster's first nodes.
+pub const ZONES: [&str; 3] = ["az1", "az2", "az3"];
 
 /// Differences from the default cluster.
 #[derive(Clone, Debug, Default)]
@@ -33,9 +36,11 @@ pub struct Plan {
     pub time_limit: Option<Duration>,
     /// The programs to begin with, in place of the current build.
     pub binaries: Option<Binaries>,
+    /// Nodes in each zone beyond the first two. They follow the first six, zone by zone: az1-3, az2-3, az3-3, az1-4.
+    pub further_nodes_per_zone: usize,
 }
 
-/// Six nodes and a place for a server. All processes are killed on drop.
+/// Nodes and a place for a server. All processes are killed on drop.
 pub struct Cluster {
     pub layout: DeploymentLayout,
     pub nodes: Vec<NodeProcess>,
@@ -64,6 +69,32 @@ impl Cluster {
     /// If the setup fails.
     pub fn start_with(name: &str, plan: Plan) -> Cluster {
         let cluster = Cluster::nodes_only(name, plan);
+        cluster.make_cluster();
+        cluster.start_server();
+        cluster
+    }
+
+    /// Like [`Cluster::start_with`], for a volume that is created with shares. There are at least enough nodes for them.
+    ///
+    /// # Panics
+    /// If the setup fails.
+    pub fn start_with_shares(name: &str, shares: usize, mut plan: Plan) -> Cluster {
+        plan.further_nodes_per_zone = plan.further_nodes_per_zone.max(shares.saturating_sub(2));
+        let mut cluster = Cluster::nodes_only(name, plan);
+        let mut create = cluster.quorumctl();
+        create.args([
+            "volume",
+            "create",
+            "--without-archive",
+            "--shares",
+            &shares.to_string(),
+        ]);
+        let volume = deployment::capture(&mut create).expect("quorumctl volume create");
+        cluster.plan.settings = cluster
+            .plan
+            .settings
+            .clone()
+            .with("pg_quorum.volume", volume.trim());
         cluster.make_cluster();
         cluster.start_server();
         cluster
@@ -109,7 +140,8 @@ impl Cluster {
             binaries,
             account,
         };
-        Cluster {
+        let further_nodes = ZONES.repeat(plan.further_nodes_per_zone);
+        let mut cluster = Cluster {
             _watchdog: Watchdog::start(scratch.path(), plan.time_limit),
             layout,
             processes: nodes.iter().map(|_| None).collect(),
@@ -119,7 +151,11 @@ impl Cluster {
             certificates,
             computes: 1,
             _scratch: scratch,
+        };
+        for az in further_nodes {
+            cluster.add_stopped_node(az);
         }
+        cluster
     }
 
     /// Replaces the programs, as a package does. Nodes and the cluster's server use them from their next start on.
@@ -409,11 +445,21 @@ impl Cluster {
     /// # Panics
     /// If the node does not start.
     pub fn add_node(&mut self, az: &str, flags: &[&str]) -> usize {
+        let index = self.add_stopped_node(az);
+        let mut all_flags = self.plan.node_flags.clone();
+        all_flags.extend(flags.iter().map(ToString::to_string));
+        self.start_node_with(index, &all_flags);
+        index
+    }
+
+    /// Returns the indexes of a zone's nodes.
+    pub fn zone(&self, az: &str) -> Vec<usize> {
+        Vec::from_iter((0..self.nodes.len()).filter(|index| self.nodes[*index].az == az))
+    }
+
+    fn add_stopped_node(&mut self, az: &str) -> usize {
         let index = self.nodes.len();
-        let name = format!(
-            "{az}-{}",
-            self.nodes.iter().filter(|node| node.az == az).count() + 1
-        );
+        let name = format!("{az}-{}", self.zone(az).len() + 1);
         self.nodes.push(NodeProcess {
             directory: self.layout.node(&name),
             name,
@@ -421,9 +467,6 @@ impl Cluster {
             port: free_ports(1),
         });
         self.processes.push(None);
-        let mut all_flags = self.plan.node_flags.clone();
-        all_flags.extend(flags.iter().map(ToString::to_string));
-        self.start_node_with(index, &all_flags);
         index
     }
 

@@ -23,12 +23,13 @@ pub fn membership(writer: &Server) -> Membership {
 
 /// Returns the member on a node, if there is one.
 pub fn member_on(cluster: &Cluster, node: usize) -> Option<SegmentId> {
-    let mut members = membership(&cluster.server).members.into_iter();
+    let membership = membership(&cluster.server);
+    let mut members = membership.all_members();
     let member = members.find(|member| member.node.0 == cluster.nodes[node].name)?;
     Some(member.segment)
 }
 
-/// Waits until the members in `gone` have been replaced, and six members vote and have their pages. The database needs the
+/// Waits until the members in `gone` have been replaced, six members vote, and all have their pages. The database needs the
 /// extension.
 ///
 /// # Panics
@@ -39,7 +40,8 @@ pub fn wait_until_healed(writer: &Server, gone: &[SegmentId]) {
     let mut client = sql::connect(&writer.uri());
     wait_for("the volume has healed", PATIENCE, || {
         let well = sql::value(&mut client, &format!("SELECT coalesce(({query}), '')"));
-        well.split(' ').count() == 6 && gone.iter().all(|segment| !well.contains(&segment.to_string()))
+        let members = 6.max(3 * membership(writer).share_count.get() as usize);
+        well.split(' ').count() == members && gone.iter().all(|segment| !well.contains(&segment.to_string()))
     });
 }
 
