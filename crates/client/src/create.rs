@@ -102,7 +102,21 @@ pub async fn create_drill_volume(
     name: Option<&VolumeName>,
     progress: &dyn Fn(&str),
 ) -> Result<VolumeId, CreateError> {
-    create(config, system_identifier, name, ShareCount::ONE, true, progress).await
+    create_drill_volume_with_shares(config, system_identifier, name, ShareCount::ONE, progress).await
+}
+
+/// Like [`create_volume_with_shares`], for a temporary volume that the nodes do not archive.
+///
+/// # Errors
+/// See [`CreateError`].
+pub async fn create_drill_volume_with_shares(
+    config: &ClientConfig,
+    system_identifier: u64,
+    name: Option<&VolumeName>,
+    shares: ShareCount,
+    progress: &dyn Fn(&str),
+) -> Result<VolumeId, CreateError> {
+    create(config, system_identifier, name, shares, true, progress).await
 }
 
 async fn create(

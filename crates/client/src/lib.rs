@@ -77,8 +77,8 @@ pub use clone::{
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use copies::{Copies, is_complete_copy};
 pub use create::{
-    CreateError, choose_membership, choose_nodes, create_drill_volume, create_volume,
-    create_volume_with_shares,
+    CreateError, choose_membership, choose_nodes, create_drill_volume, create_drill_volume_with_shares,
+    create_volume, create_volume_with_shares,
 };
 pub use delete::{DeleteError, Deleted, delete_volume, running_writer};
 pub use error::CallError;
