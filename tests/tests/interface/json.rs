@@ -46,6 +46,10 @@ const RUNS: [(&str, &str); 29] = [
     ("volume restore", "--volume VOLUME --name restored"),
     ("volume clone", "--volume VOLUME --name cloned"),
     ("volume rename", "--volume cloned renamed"),
+    (
+        "volume split",
+        "--volume renamed --shares 2 --without-archive --dry-run",
+    ),
     ("volume create", "--name empty"),
     ("volume set", "--volume empty --quota 1GB"),
     ("volume delete", "--volume empty --yes"),

@@ -5,12 +5,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use client::{ClientConfig, Copies, HealingEvent, Maintenance, NodeReport, SegmentStatus, is_complete_copy};
+use client::{
+    ClientConfig, Copies, HealingEvent, Maintenance, NodeReport, SegmentStatus, is_complete_copy,
+    locate_volume,
+};
 use input::Seconds;
 use quorum::segment::SegmentState;
 use serde::Serialize;
 use types::{Membership, SegmentId, VolumeId};
 
+use super::shares::is_changing;
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text, report_problems, table};
 use crate::survey::{Survey, View, memberships, missing_copies};
@@ -151,7 +155,12 @@ async fn heal(config: &ClientConfig, replace_after: Duration, has_waited: bool) 
         show_events(&mut maintenance)?;
         let state = maintenance.healer.progress();
         if state.activity.is_empty() {
-            return Ok("healed".to_owned());
+            let located = locate_volume(config).await?;
+            if !has_wide_store(&located.membership, &located.reports) {
+                return Ok("healed".to_owned());
+            }
+            progress.show("waiting for members to give up the pages of other shares".to_owned())?;
+            continue;
         }
         let copied = state.copies.values().map(|copy| copy.copied_bytes).sum();
         progress.show(format!("{}; {} copied", state.activity, bytes(copied)))?;
@@ -212,11 +221,13 @@ impl FoundVolume<'_> {
 
     fn is_healthy(&self) -> bool {
         let is_settled = |membership: &Membership| {
-            let members = membership.members.iter();
+            let members = membership.all_members();
             let mut statuses = members.map(|member| find(self.reports, member.segment));
             // A member that has missed an epoch catches up only after the next one has started.
             let epoch = statuses.clone().flatten().map(|status| status.started).max();
-            !membership.is_joint()
+            !is_changing(membership)
+                && !membership.is_splitting()
+                && !has_wide_store(membership, self.reports)
                 && statuses.all(|status| status.is_some_and(|it| is_well(it) && Some(it.started) == epoch))
         };
         self.copies.are_complete() && (!self.has_content() || self.membership.is_some_and(is_settled))
@@ -276,10 +287,17 @@ pub(super) fn is_well(status: &SegmentStatus) -> bool {
     status.state == SegmentState::Active && is_complete_copy(status)
 }
 
+/// Whether a member keeps pages that a split has taken from it. Only the volume's holder permits their deletion.
+fn has_wide_store(membership: &Membership, reports: &[NodeReport]) -> bool {
+    membership.all_members().any(|member| {
+        let store = find(reports, member.segment).and_then(|status| status.share);
+        store.is_some_and(|store| store != member.share && store.covers(member.share))
+    })
+}
+
 fn has_unavailable_member(membership: &Membership, reports: &[NodeReport]) -> bool {
     membership
-        .members
-        .iter()
+        .all_members()
         .any(|member| match find(reports, member.segment) {
             Some(status) => status.state == SegmentState::ReadOnly,
             None => reports

@@ -16,6 +16,8 @@ mod rename;
 mod replace;
 pub mod replica;
 mod settings;
+mod shares;
+mod split;
 mod upgrade;
 pub mod volume;
 mod volumes;

@@ -8,6 +8,7 @@ use client::{NodeAdmin, NodeHealth, NodeReport, NodeStatus, SegmentStatus, Trans
 use futures::future::join_all;
 use quorum::segment::SegmentState;
 use serde::Serialize;
+use types::{SegmentMember, Share};
 
 use super::replace;
 use crate::invocation::Invocation;
@@ -149,6 +150,11 @@ struct StatusRow {
     tail_cuts: u64,
     cut_bytes: u64,
     left_behind: Vec<String>,
+    /// The pages that the segment must have. Its store may have more until it has narrowed.
+    share: Option<Share>,
+    is_page_member: bool,
+    /// Whether it still deletes pages that a split has taken from it.
+    is_narrowing: bool,
 }
 
 impl NodeRow {
@@ -236,8 +242,15 @@ impl StatusRow {
             tail_cuts: status.counters.tail_cuts,
             cut_bytes: status.counters.cut_bytes,
             left_behind: status.left_behind.iter().map(ToString::to_string).collect(),
+            share: own_member(status).map(|member| member.share),
+            is_page_member: (status.membership.iter()).any(|known| known.is_page_member(status.segment)),
+            is_narrowing: status.is_narrowing,
         }
     }
+}
+
+fn own_member(status: &SegmentStatus) -> Option<&SegmentMember> {
+    status.membership.as_ref()?.member(status.segment)
 }
 
 pub fn state_name(state: SegmentState) -> &'static str {
@@ -265,7 +278,7 @@ fn segment_cells(status: &SegmentStatus, reports: &[NodeReport]) -> Vec<String> 
     } else {
         state_name(status.state)
     };
-    vec![
+    let mut cells = vec![
         state.to_owned(),
         status.started.to_string(),
         status.scl.to_string(),
@@ -276,7 +289,14 @@ fn segment_cells(status: &SegmentStatus, reports: &[NodeReport]) -> Vec<String> 
         status.counters.pages_served.to_string(),
         name.or(status.volume.map(|volume| volume.to_string()))
             .unwrap_or_default(),
-    ]
+    ];
+    let share = own_member(status).map(|member| member.share);
+    cells.extend(
+        share
+            .filter(|share| !share.is_whole())
+            .map(|share| share.to_string()),
+    );
+    cells
 }
 
 fn text(reports: &[NodeReport]) -> String {
@@ -313,9 +333,12 @@ fn text(reports: &[NodeReport]) -> String {
             }
         }
     }
-    let header = [
+    let mut header = vec![
         "NODE", "AZ", "ADDRESS", "STATE", "EPOCH", "SCL", "VDL", "BEHIND", "LOG", "PAGES", "SERVED", "VOLUME",
     ];
+    if rows.iter().any(|row| row.len() > header.len()) {
+        header.push("SHARE");
+    }
     let mut text = table(&header, &rows) + &notes;
     for (member, count) in left_behind(reports) {
         text.push_str(&format!(

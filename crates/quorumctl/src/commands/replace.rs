@@ -2,12 +2,13 @@
 //!
 //! The holder of each volume does the work: its server, or else this process. Both get the same order through the segments.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use client::{ClientConfig, Maintenance, NodeAdmin, observe_volume, order_replacement, rank_nodes};
+use client::{ClientConfig, Maintenance, NodeAdmin, observe_volume, order_replacement, rank_successors};
 use quorum::writer::heal::{Candidate, Cause};
-use types::{Membership, SegmentMember};
+use types::{Membership, SegmentMember, Way};
 
 use super::heal::{Outcome, POLL, Progress, find, find_volumes, is_well, show_events};
 use crate::invocation::Invocation;
@@ -18,8 +19,8 @@ use crate::survey::{Survey, View};
 const HOLDER_POLL: Duration = Duration::from_secs(15);
 /// How long to wait for the holder to begin.
 const BEGIN_PATIENCE: Duration = Duration::from_secs(60);
-/// How many memberships may pass before the replacement is given up. Each attempt takes two.
-const MAX_CHANGES: u64 = 8;
+/// How many new segments to try before the replacement is given up.
+const MAX_ATTEMPTS: usize = 4;
 
 /// Marks a node as draining and moves its segments, or removes the mark.
 pub async fn drain(invocation: &Invocation<'_>, node: &str, is_undone: bool) -> Result<bool> {
@@ -67,7 +68,7 @@ async fn move_all(survey: &Survey, node: &str, with: Option<&str>) -> Result<Vec
                 .nodes
                 .extend(ClientConfig::parse(address).context("--with")?.nodes);
         }
-        let mut members = found.membership.iter().flat_map(|membership| &membership.members);
+        let mut members = found.membership.into_iter().flat_map(Membership::all_members);
         let result = match (found.changeable(), members.find(|member| member.node.0 == node)) {
             (Ok(membership), Some(old)) => move_member(&config, membership, old, with).await,
             (Err(error), old) if old.is_some() || found.membership.is_none() => Err(error),
@@ -76,6 +77,14 @@ async fn move_all(survey: &Survey, node: &str, with: Option<&str>) -> Result<Vec
         outcomes.push(Outcome::of(volume, result));
     }
     Ok(outcomes)
+}
+
+/// Whether `old` has been replaced, and is kept as a page member only until its successor has the pages.
+fn has_successor(membership: &Membership, old: &SegmentMember) -> bool {
+    let is_joining = |member: &SegmentMember| member.way == Way::Joins && member.share == old.share;
+    membership.is_page_member(old.segment)
+        && old.way == Way::Leaves
+        && !membership.page_members.iter().any(is_joining)
 }
 
 async fn choose_node(
@@ -88,8 +97,12 @@ async fn choose_node(
     view.check_answered()?;
     let cause = with.map_or(Cause::Unavailable, |address| Cause::Ordered(address.to_owned()));
     // An interrupted command may have left its new member joining.
-    let members = Vec::from_iter(membership.old_set().cloned());
-    match rank_nodes(old, &cause, &members, &view.reports).first() {
+    let mut settled = membership.clone();
+    settled.members.retain(|member| member.way != Way::Joins);
+    settled
+        .page_members
+        .retain(|member| member.way != Way::Joins || member.share != old.share);
+    match rank_successors(&settled, old, &cause, &view.reports).first() {
         Some(best) => Ok(best.clone()),
         None => bail!(cause.lack_of_node(old)),
     }
@@ -101,7 +114,11 @@ async fn move_member(
     old: &SegmentMember,
     with: Option<&str>,
 ) -> Result<String> {
-    let target = choose_node(config, before, old, with).await?;
+    let target = match has_successor(before, old) {
+        true => None,
+        false => Some(choose_node(config, before, old, with).await?),
+    };
+    let mut attempts = BTreeSet::new();
     let mut maintenance = Maintenance::begin(config, None).await?;
     let (mut holder_checked, mut idle_since) = (Instant::now(), Instant::now());
     let mut progress = Progress::new();
@@ -116,12 +133,17 @@ async fn move_member(
         let volume = observe_volume(config).await?;
         let membership = &volume.membership;
         let has_left = membership.member(old.segment).is_none();
-        if has_left || membership.is_joint() {
+        let is_leaving = (membership.member(old.segment)).is_none_or(|member| member.way == Way::Leaves);
+        if is_leaving || membership.is_joint() {
             idle_since = Instant::now();
         }
-        if !has_left {
+        if let Some(target) = target.as_ref().filter(|_| !has_left) {
+            let on_target = membership
+                .all_members()
+                .filter(|member| member.node == target.node);
+            attempts.extend(on_target.map(|member| member.segment));
             ensure!(
-                idle_since.elapsed() < BEGIN_PATIENCE && membership.version < before.version + MAX_CHANGES,
+                idle_since.elapsed() < BEGIN_PATIENCE && attempts.len() <= MAX_ATTEMPTS,
                 "the segment was not moved to node {}: it needs room there, and four other members with pages; see the writer's log",
                 target.node
             );
@@ -129,13 +151,17 @@ async fn move_member(
                 .await
                 .context("a storage node")?;
         }
+        let is_new = |member: &SegmentMember| {
+            before
+                .member(member.segment)
+                .is_none_or(|was| was.way == Way::Joins)
+        };
         let mut joined = membership
-            .members
-            .iter()
-            .filter(|member| before.old_set().all(|was| was.segment != member.segment));
+            .all_members()
+            .filter(|member| is_new(member) && member.share.overlaps(old.share));
         if let Some(new) = joined
             .clone()
-            .find(|member| member.node == target.node)
+            .find(|member| target.iter().any(|target| target.node == member.node))
             .or(joined.next())
         {
             let reports = client::probe(&ClientConfig {
@@ -162,7 +188,13 @@ async fn move_member(
             ))?;
         } else if has_left {
             return Ok(format!("{} has left", old.node));
+        } else if is_leaving {
+            progress.show(format!("{} stays until its successor has the pages", old.node))?;
         }
+        ensure!(
+            is_leaving || target.is_some(),
+            "the replacement that was under way has been reverted; repeat the command"
+        );
         tokio::time::sleep(POLL).await;
     }
 }

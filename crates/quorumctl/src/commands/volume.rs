@@ -9,7 +9,7 @@ use quorum::QuorumSet;
 use quorum::quota::QuotaUsage;
 use quorum::segment::SegmentState;
 use serde::Serialize;
-use types::{Lsn, PgMajor, Way};
+use types::{Lsn, PgMajor, SegmentMember, Share, ShareCount, Way};
 
 use super::archive::restore::{self, RestoreCommand};
 use super::clone::{self, CloneFlags};
@@ -19,6 +19,8 @@ use super::quota::{self, SetFlags};
 use super::rebuild::{self, RebuildFlags};
 use super::rename::{self, Rename};
 use super::settings::{self, SettingsFlags};
+use super::shares::ShareRow;
+use super::split::{self, SplitFlags};
 use super::upgrade::{self, UpgradeFlags};
 use super::volumes::{self, Create, Delete};
 use crate::invocation::Invocation;
@@ -57,12 +59,17 @@ pub enum VolumeCommand {
         after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume set --quota 500GB\n\nAbove the quota, tables and indexes cannot grow. Queries, DELETE, VACUUM, TRUNCATE and DROP still work. The volume's servers\nmay be running or stopped. The command needs four of the six segments, and may be repeated."
     )]
     Set(SetFlags),
+    /// Divide the volume's pages among more nodes, while its servers keep running
+    #[command(
+        after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume split --shares 4 --dry-run\n  quorumctl --nodes NODES --volume shop volume split --shares 4\n\nNODES must include as many nodes in each zone as there will be shares. With shares, each page has three copies in place\nof six, and the only way back is an export. If the command breaks off, the volume's writer or the same command continues."
+    )]
+    Split(SplitFlags),
     /// Delete a volume and all of its data
     #[command(
         after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume delete\n\nThe volume's writer must be stopped. The exit status is 1 if a member could not be deleted: repeat the command when\nits node is back."
     )]
     Delete(Delete),
-    /// Show the volume's identity, members, epoch and owner, and whether it can be written to
+    /// Show the volume's identity, members, shares, epoch and owner, and whether it can be written to
     #[command(
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 volume show\n\nThe exit status is 1 if the volume lacks copies."
     )]
@@ -114,6 +121,7 @@ async fn dispatch(invocation: &Invocation<'_>, command: &VolumeCommand) -> Resul
         VolumeCommand::Restore(command) => restore::run(invocation, command).await,
         VolumeCommand::Rebuild(flags) => rebuild::run(invocation, flags).await,
         VolumeCommand::Set(flags) => quota::run(invocation, flags).await,
+        VolumeCommand::Split(flags) => split::run(invocation, flags).await,
         VolumeCommand::Show => show(invocation).await,
         VolumeCommand::Settings(flags) => settings::run(invocation, flags).await,
         VolumeCommand::Export(export) => export::run(invocation, export).await,
@@ -163,7 +171,13 @@ struct VolumeRow {
     is_writable: bool,
     quota_bytes: Option<NonZeroU64>,
     quota_used_bytes: Option<u64>,
+    /// The voters.
     segments: Vec<SegmentRow>,
+    page_members: Vec<SegmentRow>,
+    /// While a split is in progress, its aim.
+    share_count: ShareCount,
+    is_splitting: bool,
+    shares: Vec<ShareRow>,
 }
 
 #[derive(Serialize, Debug)]
@@ -176,6 +190,41 @@ struct SegmentRow {
     scl: Option<u64>,
     way: Way,
     can_vote: bool,
+    share: Share,
+}
+
+impl SegmentRow {
+    fn of(located: &LocatedVolume, member: &SegmentMember) -> SegmentRow {
+        let status = located.status(member.segment);
+        let is_usable =
+            |status: &SegmentStatus| !status.state.is_unusable() && status.state != SegmentState::Unassigned;
+        SegmentRow {
+            segment: member.segment.to_string(),
+            node: member.node.to_string(),
+            az: member.az.to_string(),
+            address: member.address.clone(),
+            state: status
+                .map_or("no answer", |status| state_name(status.state))
+                .to_owned(),
+            scl: status.map(|status| status.scl.0),
+            way: member.way,
+            can_vote: located.membership.is_voter(member.segment) && status.is_some_and(is_usable),
+            share: member.share,
+        }
+    }
+
+    fn cells(&self) -> Vec<String> {
+        vec![
+            self.node.clone(),
+            self.az.clone(),
+            self.address.clone(),
+            match self.way {
+                Way::Stays => self.state.clone(),
+                way => format!("{}, {}", self.state, way.name()),
+            },
+            self.scl.map_or_else(String::new, |scl| Lsn(scl).to_string()),
+        ]
+    }
 }
 
 impl VolumeRow {
@@ -184,27 +233,10 @@ impl VolumeRow {
             volume, membership, ..
         } = located;
         let members: Vec<&SegmentStatus> = located.members().map(|(_, status)| status).collect();
-        let segments: Vec<SegmentRow> = membership
-            .members
-            .iter()
-            .map(|member| {
-                let status = members.iter().find(|status| status.segment == member.segment);
-                SegmentRow {
-                    segment: member.segment.to_string(),
-                    node: member.node.to_string(),
-                    az: member.az.to_string(),
-                    address: member.address.clone(),
-                    state: status
-                        .map_or("no answer", |status| state_name(status.state))
-                        .to_owned(),
-                    scl: status.map(|status| status.scl.0),
-                    way: member.way,
-                    can_vote: status.is_some_and(|status| {
-                        !status.state.is_unusable() && status.state != SegmentState::Unassigned
-                    }),
-                }
-            })
-            .collect();
+        let rows = |members: &[SegmentMember]| {
+            Vec::from_iter(members.iter().map(|member| SegmentRow::of(located, member)))
+        };
+        let segments = rows(&membership.members);
         let is_writable = QuorumSet::of(membership).is_write_quorum(|segment| {
             let name = segment.to_string();
             segments.iter().any(|row| row.can_vote && row.segment == name)
@@ -238,6 +270,10 @@ impl VolumeRow {
             quota_bytes: located.quota().map(|usage| usage.limit_bytes),
             quota_used_bytes: located.quota().and_then(|usage| usage.used_bytes),
             segments,
+            page_members: rows(&membership.page_members),
+            share_count: membership.share_count,
+            is_splitting: membership.is_splitting(),
+            shares: ShareRow::all_of(located),
         }
     }
 
@@ -277,25 +313,34 @@ impl VolumeRow {
             .iter()
             .map(|(name, value)| format!("{name:<11} {value}\n"))
             .collect();
-        let rows: Vec<Vec<String>> = self
-            .segments
-            .iter()
-            .map(|row| {
-                vec![
-                    row.node.clone(),
-                    row.az.clone(),
-                    row.address.clone(),
-                    match row.way {
-                        Way::Stays => row.state.clone(),
-                        way => format!("{}, {}", row.state, way.name()),
-                    },
-                    row.scl.map_or_else(String::new, |scl| Lsn(scl).to_string()),
-                ]
-            })
-            .collect();
+        if self.share_count > ShareCount::ONE {
+            return facts + &self.shares_text();
+        }
+        let rows = Vec::from_iter(self.segments.iter().map(SegmentRow::cells));
         format!(
             "{facts}\n{}",
             table(&["NODE", "AZ", "ADDRESS", "STATE", "SCL"], &rows)
+        )
+    }
+
+    fn shares_text(&self) -> String {
+        let split = match self.is_splitting {
+            true => format!(", being split into {}", self.share_count),
+            false => String::new(),
+        };
+        let cells = |row: &SegmentRow, role: &str| {
+            [row.cells(), vec![row.share.to_string(), role.to_owned()]].concat()
+        };
+        let voters = self.segments.iter().map(|row| cells(row, "voter"));
+        let others = self.page_members.iter().map(|row| cells(row, "page member"));
+        format!(
+            "shares      {}{split}\n\n{}\n{}",
+            self.shares.len(),
+            table(
+                &["NODE", "AZ", "ADDRESS", "STATE", "SCL", "SHARE", "ROLE"],
+                &Vec::from_iter(voters.chain(others))
+            ),
+            ShareRow::table(&self.shares)
         )
     }
 }

@@ -5,15 +5,16 @@ use std::io::{IsTerminal, stdin};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use client::{
-    ListedVolume, NodeReport, SegmentStatus, VolumeList, create_volume, delete_volume, highest_membership,
-    set_quota,
+    ListedVolume, LocatedVolume, NodeReport, SegmentStatus, VolumeList, create_volume_with_shares,
+    delete_volume, probe, set_quota,
 };
 use quorum::segment::{ANY_CLUSTER, SegmentState};
 use serde::Serialize;
 use serde_json::json;
-use types::{Lsn, VolumeId, VolumeName};
+use types::{Lsn, ShareCount, VolumeId, VolumeName};
 
 use super::quota::QuotaFlag;
+use super::shares::{ArchiveFlag, CONSEQUENCES};
 use crate::invocation::Invocation;
 use crate::output::{ask, bytes, print_json, print_text, report_problems, table};
 use crate::survey::Survey;
@@ -26,6 +27,11 @@ pub struct Create {
     /// Limit the total size of the volume's tables and indexes
     #[arg(long, value_name = "SIZE|none", default_value = "none")]
     quota: QuotaFlag,
+    /// Divide the pages into 2, 4, 8 or 16 shares, each with one copy in each zone. Each zone needs as many nodes
+    #[arg(long, value_name = "N", default_value = "1")]
+    shares: ShareCount,
+    #[command(flatten)]
+    archive: ArchiveFlag,
 }
 
 #[derive(Args, Debug)]
@@ -42,28 +48,27 @@ struct ListRow {
     system_identifier: Option<u64>,
     /// `empty`, `in_use` or `idle`.
     state: &'static str,
+    /// Voters and page members.
     members: usize,
     /// The undamaged members that have answered.
     members_found: usize,
     vdl: u64,
-    /// Log and pages of the largest member.
+    /// Log and pages of the largest member. With shares, its log and one copy of each share.
     size_bytes: u64,
+    /// While a split is in progress, its aim.
+    share_count: ShareCount,
     /// The writer, while its lease lasts.
     owner: Option<String>,
 }
 
 impl ListRow {
     fn of(listed: ListedVolume, reports: &[NodeReport]) -> ListRow {
-        let segments = || {
-            reports
-                .iter()
-                .flat_map(NodeReport::segments)
-                .filter(|status| status.volume == Some(listed.volume))
-        };
-        let members = highest_membership(segments()).map_or(&[][..], |membership| &membership.members);
-        let found: Vec<&SegmentStatus> = members
+        let located = LocatedVolume::among(reports, listed.volume);
+        let membership = located.as_ref().map(|located| &located.membership);
+        let found: Vec<&SegmentStatus> = located
             .iter()
-            .filter_map(|member| segments().find(|status| status.segment == member.segment))
+            .flat_map(LocatedVolume::holders)
+            .map(|(_, status)| status)
             .filter(|status| !status.state.is_unusable() && status.state != SegmentState::Unassigned)
             .collect();
         let held = found
@@ -71,9 +76,11 @@ impl ListRow {
             .filter(|status| !status.lease_remaining.is_zero())
             .max_by_key(|status| status.promised);
         let is_empty = !found.is_empty() && found.iter().all(|status| status.base.is_none());
+        let with_shares = located.as_ref().filter(|located| located.membership.has_shares());
+        let pages = with_shares.map(|located| located.shares().iter().map(|share| share.bytes).sum::<u64>());
         let sizes = found
             .iter()
-            .map(|status| status.counters.log_bytes + status.counters.page_store_bytes);
+            .map(|status| status.counters.log_bytes + pages.unwrap_or(status.counters.page_store_bytes));
         ListRow {
             volume: listed.volume,
             name: listed.name,
@@ -83,7 +90,8 @@ impl ListRow {
                 None if is_empty => "empty",
                 None => "idle",
             },
-            members: members.len(),
+            members: membership.map_or(0, |membership| membership.all_members().count()),
+            share_count: membership.map_or(ShareCount::ONE, |membership| membership.share_count),
             members_found: found.len(),
             vdl: found.iter().map(|status| status.vdl.0).max().unwrap_or(0),
             size_bytes: sizes.max().unwrap_or(0),
@@ -140,9 +148,17 @@ pub async fn create(invocation: &Invocation<'_>, create: &Create) -> Result<bool
     if let Some(name) = &create.name {
         invocation.check_name_is_free(name, config.volume).await?;
     }
-    let volume = create_volume(&config, ANY_CLUSTER, create.name.as_ref(), &|text| {
-        eprintln!("{text}")
-    })
+    if create.shares > ShareCount::ONE {
+        create.archive.check(&probe(&config).await?)?;
+        eprintln!("{CONSEQUENCES}");
+    }
+    let volume = create_volume_with_shares(
+        &config,
+        ANY_CLUSTER,
+        create.name.as_ref(),
+        create.shares,
+        &|text| eprintln!("{text}"),
+    )
     .await?;
     if create.quota.0.is_some() {
         config.volume = Some(volume);

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{
-    ClientConfig, VolumeValues, create_drill_volume, create_volume, delete_volume, locate_volume,
-    observe_volume, set_quota,
+    ClientConfig, VolumeValues, create_drill_volume_with_shares, create_volume_with_shares, delete_volume,
+    locate_volume, observe_volume, set_quota,
 };
 use pgdata::{AuthMethod, Inheritance, NewDirectory};
 use quorum::segment::ANY_CLUSTER;
@@ -98,10 +98,12 @@ impl Upgrade {
     async fn begin(&self, is_rehearsal: bool) -> Result<Workspace> {
         let workspace = Workspace::claim(&self.directory.pgdata, self.tablespaces.as_deref())?;
         let progress = |text: &str| eprintln!("quorumctl: {text}");
+        let shares = locate_volume(&self.old).await?.membership.share_count;
+        let (config, name) = (self.new_config(), self.name.as_ref());
         if is_rehearsal {
-            create_drill_volume(&self.new_config(), ANY_CLUSTER, self.name.as_ref(), &progress).await?;
+            create_drill_volume_with_shares(&config, ANY_CLUSTER, name, shares, &progress).await?;
         } else {
-            create_volume(&self.new_config(), ANY_CLUSTER, self.name.as_ref(), &progress).await?;
+            create_volume_with_shares(&config, ANY_CLUSTER, name, shares, &progress).await?;
         }
         self.has_new_volume.set(true);
         Ok(workspace)
