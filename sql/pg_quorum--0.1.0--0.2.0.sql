@@ -282,3 +282,14 @@ COMMENT ON VIEW quorum.quota IS 'on the writer, the quota of the volume and the 
 REVOKE ALL ON FUNCTION quorum.quota_state() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION quorum.quota_state() TO pg_monitor;
 GRANT SELECT ON quorum.quota TO pg_monitor;
+
+CREATE FUNCTION quorum.share_states(
+    OUT share text, OUT holders text[], OUT serving text[], OUT serving_zones integer, OUT bytes bigint) RETURNS SETOF record
+  LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'share_states_wrapper';
+
+CREATE VIEW quorum.shares AS SELECT s.share, s.holders, s.serving, s.serving_zones, s.bytes FROM quorum.share_states() s;
+COMMENT ON VIEW quorum.shares IS 'the shares of the volume''s pages, as the storage nodes report them; empty without shares';
+
+REVOKE ALL ON FUNCTION quorum.share_states() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION quorum.share_states() TO pg_monitor;
+GRANT SELECT ON quorum.shares TO pg_monitor;

@@ -149,6 +149,29 @@ fn segment_states() -> TableIterator<
 
 #[pg_extern]
 #[allow(clippy::type_complexity)] // a row of named columns
+fn share_states() -> TableIterator<
+    'static,
+    (
+        name!(share, String),
+        name!(holders, Vec<String>),
+        name!(serving, Vec<String>),
+        name!(serving_zones, i32),
+        name!(bytes, i64),
+    ),
+> {
+    TableIterator::new(shared::state().segments.shares().into_iter().map(|report| {
+        (
+            report.share.to_string(),
+            report.holders,
+            report.serving,
+            i32::try_from(report.zones).unwrap_or(i32::MAX),
+            report.bytes.cast_signed(),
+        )
+    }))
+}
+
+#[pg_extern]
+#[allow(clippy::type_complexity)] // a row of named columns
 fn setting_states() -> TableIterator<
     'static,
     (

@@ -14,7 +14,7 @@ use super::reading::pages;
 use super::reading::read_point::ReadPoints;
 use super::shipping::local_wal::LocalWalError;
 use super::shipping::worker;
-use super::watching::{archive_watch, credential_watch};
+use super::watching::{archive_watch, credential_watch, share_watch};
 use super::{LinkSettings, replica, succession};
 use crate::configuration;
 use crate::os::thread::spawn_quiet_thread;
@@ -85,6 +85,11 @@ fn run_replica(state: &'static SharedState, epochs: watch::Sender<Arc<Attachment
             epochs.subscribe(),
             settings.transport.clone(),
         ));
+        tokio::spawn(share_watch::run(
+            state,
+            epochs.subscribe(),
+            settings.transport.clone(),
+        ));
         tokio::spawn(credential_watch::run(
             epochs.borrow().volume,
             settings.transport.clone(),
@@ -114,6 +119,11 @@ fn run_wal_path(
             settings.transport.clone(),
         ));
         tokio::spawn(archive_watch::run(
+            state,
+            epochs.subscribe(),
+            settings.transport.clone(),
+        ));
+        tokio::spawn(share_watch::run(
             state,
             epochs.subscribe(),
             settings.transport.clone(),

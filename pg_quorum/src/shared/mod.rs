@@ -44,7 +44,7 @@ pub use page_slots::{
 };
 pub use quota::SharedQuota;
 pub use replay::{PageId, Replay};
-pub use segments::{SegmentStatus, SharedSegments};
+pub use segments::{SegmentStatus, ShareReport, SharedSegments};
 pub use slot_saves::SlotSaves;
 pub use succession::SharedSuccession;
 pub use text::SharedText;

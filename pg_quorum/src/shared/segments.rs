@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use client::{CopyProgress, LaneState};
-use types::{ArchiveReport, AzName, Lsn, Membership, SegmentId, Way};
+use serde::{Deserialize, Serialize};
+use types::{ArchiveReport, AzName, Lsn, Membership, SegmentId, Share, Way};
 
 use super::text::SharedText;
 
@@ -18,6 +19,8 @@ pub struct SharedSegments {
     pub healing: SharedText<512>,
     /// The members' report on the archive, as JSON.
     archive: SharedText<8192>,
+    /// The rows of `quorum.shares`, as JSON.
+    shares: SharedText<32768>,
     count: AtomicU32,
     rows: [SharedSegment; MAX_SEGMENTS],
 }
@@ -62,6 +65,16 @@ pub struct SegmentStatus {
     pub way: String,
     /// Set while the segment has no pages.
     pub copy: Option<CopyProgress>,
+}
+
+/// One share as its holders report it. Holders have the names of their nodes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShareReport {
+    pub share: Share,
+    pub holders: Vec<String>,
+    pub serving: Vec<String>,
+    pub zones: usize,
+    pub bytes: u64,
 }
 
 impl SegmentStatus {
@@ -120,6 +133,15 @@ impl SharedSegments {
 
     pub fn archive(&self) -> Option<ArchiveReport> {
         serde_json::from_str(&self.archive.get()).ok()
+    }
+
+    pub fn publish_shares(&self, reports: &[ShareReport]) {
+        self.shares
+            .set(&serde_json::to_string(reports).unwrap_or_default());
+    }
+
+    pub fn shares(&self) -> Vec<ShareReport> {
+        serde_json::from_str(&self.shares.get()).unwrap_or_default()
     }
 
     pub fn reports(&self) -> Vec<SegmentStatus> {

@@ -6,5 +6,6 @@ pub mod credential_watch;
 pub mod lost_writes;
 pub mod quorum_watch;
 pub mod segment_watch;
+pub mod share_watch;
 pub mod status;
 pub mod zone_watch;
