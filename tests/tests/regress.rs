@@ -71,15 +71,24 @@ fn postgresqls_own_tests_pass() {
 /// The same with very few buffers and a cache of a few megabytes: pages are constantly dropped and fetched again.
 #[test]
 fn postgresqls_own_tests_pass_with_a_tiny_cache() {
-    pass_with_a_tiny_cache(PostgresTests::CoreRegression);
+    pass_with_a_tiny_cache(PostgresTests::CoreRegression, 1);
 }
 
 #[test]
 fn the_isolation_tests_pass_with_a_tiny_cache() {
-    pass_with_a_tiny_cache(PostgresTests::Isolation);
+    pass_with_a_tiny_cache(PostgresTests::Isolation, 1);
 }
 
-fn pass_with_a_tiny_cache(tests: PostgresTests) {
+mod long {
+    use super::*;
+
+    #[test]
+    fn postgresqls_own_tests_pass_with_four_shares_and_a_tiny_cache() {
+        pass_with_a_tiny_cache(PostgresTests::CoreRegression, 4);
+    }
+}
+
+fn pass_with_a_tiny_cache(tests: PostgresTests, shares: usize) {
     let settings = Settings::default()
         .with("shared_buffers", "2MB")
         .with("pg_quorum.cache_size", "4MB");
@@ -88,7 +97,7 @@ fn pass_with_a_tiny_cache(tests: PostgresTests) {
         settings,
         ..Plan::default()
     };
-    let cluster = Cluster::start_with("tiny-regression", plan);
+    let cluster = Cluster::start_with_shares("tiny-regression", shares, plan);
     let passed = tests.pass(&cluster.server, &cluster.layout.root.join("tiny"));
     println!("{tests:?} with a tiny cache: {passed} scripts");
     let mut client = cluster.connect();

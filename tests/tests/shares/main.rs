@@ -1,0 +1,5 @@
+//! Volumes with shares: six copies of the log, and three of each page.
+
+mod long;
+mod quick;
+mod support;
