@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use proto::convert::uuid_to_wire;
+use proto::convert::{share_from_wire, uuid_to_wire};
 use proto::v1;
-use types::{ComputeId, Lsn, SegmentMember};
+use types::{ComputeId, Lsn, SegmentMember, Share};
 
 use crate::channel::NodeClient;
 use crate::error::within;
@@ -28,6 +28,7 @@ pub struct PositionKeeper {
 /// One segment's answer.
 #[derive(Clone, Debug)]
 pub struct KeptAt {
+    /// With the share that it keeps, which is wider than the membership's until its store has narrowed.
     pub member: SegmentMember,
     pub outcome: Result<(), CallError>,
     /// The segment no longer has the position, and never will again.
@@ -112,8 +113,11 @@ impl PositionKeeper {
             let outcome = self.ask(member, node, lsn, only_pages, &mut is_lost).await;
             let known = self.attachment.membership.version;
             KeptAt {
-                member: member.clone(),
-                has_later_membership: outcome.as_ref().is_ok_and(|version| *version > known),
+                member: SegmentMember {
+                    share: outcome.as_ref().map_or(member.share, |(_, share)| *share),
+                    ..member.clone()
+                },
+                has_later_membership: outcome.as_ref().is_ok_and(|(version, _)| *version > known),
                 outcome: outcome.map(drop),
                 is_lost,
             }
@@ -121,7 +125,7 @@ impl PositionKeeper {
         .await
     }
 
-    /// Returns the version of the segment's membership.
+    /// Returns the version of the segment's membership, and the share that it keeps.
     async fn ask(
         &self,
         member: &SegmentMember,
@@ -129,7 +133,7 @@ impl PositionKeeper {
         lsn: Lsn,
         only_pages: bool,
         is_lost: &mut bool,
-    ) -> Result<u64, CallError> {
+    ) -> Result<(u64, Share), CallError> {
         let request = v1::KeepReadableRequest {
             context: Some(self.attachment.context(member.segment).into()),
             lsn: lsn.0,
@@ -138,8 +142,9 @@ impl PositionKeeper {
         };
         let reply = within(PATIENCE, node.pages().keep_readable(request)).await?;
         *is_lost = reply.is_lost;
-        reply.refused.map_or(Ok(reply.membership_version), |refused| {
-            Err(CallError::refusal(refused))
-        })
+        match reply.refused {
+            Some(refused) => Err(CallError::refusal(refused)),
+            None => Ok((reply.membership_version, share_from_wire(reply.share)?)),
+        }
     }
 }

@@ -76,7 +76,7 @@ impl SplitPlan {
         if count == current {
             return Ok(SplitPlan { steps: Vec::new() });
         }
-        if located.members().next().is_some() && located.members().all(|(_, status)| status.base.is_none()) {
+        if is_empty(located) {
             return Err(SplitError::Empty);
         }
         for member in membership.all_members() {
@@ -90,6 +90,10 @@ impl SplitPlan {
         let steps = plan_split(membership, count, &candidates_for_shares(&located.reports), bytes)?;
         Ok(SplitPlan { steps })
     }
+}
+
+fn is_empty(located: &LocatedVolume) -> bool {
+    located.has_read_quorum() && located.members().all(|(_, status)| status.base.is_none())
 }
 
 fn share_bytes(status: &SegmentStatus) -> u64 {
@@ -150,7 +154,9 @@ pub async fn split_volume(
 ) -> Result<(), SplitError> {
     let mut located = locate_with_spares(config).await?;
     let plan = SplitPlan::of(&located, count)?;
-    if located.membership.share_count == count && remaining_work(&located, count).is_none() {
+    if located.membership.share_count == count
+        && (count.is_one() || is_empty(&located) || remaining_work(&located, count).is_none())
+    {
         return Ok(());
     }
     let mut config = config.clone().with_members(&located.membership);
@@ -230,6 +236,7 @@ fn remaining_work(located: &LocatedVolume, count: ShareCount) -> Option<String> 
     let members = || located.membership.all_members();
     let shares = BTreeSet::from_iter(members().map(|member| member.share));
     let done = shares.iter().filter(|share| share.count() >= count).count();
+    let is_split = located.membership.widest_share().count() >= count;
     let mut parts = Vec::new();
     for member in members() {
         let SegmentMember { node, share, .. } = member;
@@ -245,11 +252,10 @@ fn remaining_work(located: &LocatedVolume, count: ShareCount) -> Option<String> 
                 share_bytes(status) >> 20
             )),
             _ if member.way != Way::Stays => parts.push(format!("{node} {}", member.way.name())),
-            Some(_) => {}
-            None => parts.push(format!("{node} does not answer")),
+            None if !is_split => parts.push(format!("{node} does not answer")),
+            _ => {}
         }
     }
-    let is_split = located.membership.widest_share().count() >= count;
     if !is_split {
         parts.insert(0, format!("{done} of {count} shares"));
     }

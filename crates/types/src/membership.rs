@@ -87,7 +87,7 @@ pub struct Membership {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub page_members: Vec<SegmentMember>,
     /// Wider shares are split until there are this many.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "ShareCount::is_one")]
     pub share_count: ShareCount,
 }
 

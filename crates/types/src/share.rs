@@ -40,6 +40,10 @@ impl ShareCount {
         self.0.into()
     }
 
+    pub fn is_one(&self) -> bool {
+        *self == ShareCount::ONE
+    }
+
     /// Returns twice this number, unless that is above [`ShareCount::MAX`].
     pub fn doubled(self) -> Option<ShareCount> {
         ShareCount::try_from(self.get() * 2).ok()
@@ -142,6 +146,13 @@ impl Share {
     /// Whether one of the two covers the other. Otherwise they have only what all shares have.
     pub fn overlaps(self, other: Share) -> bool {
         self.covers(other) || other.covers(self)
+    }
+
+    /// Whether `other` may have been split off this share. A split leaves the half with the same index to the former holders.
+    pub fn may_have_covered(self, other: Share) -> bool {
+        let counts = std::iter::successors(Some(ShareCount::ONE), |count| count.doubled());
+        let mut wider = counts.filter_map(|count| Share::new(self.index(), count));
+        !self.overlaps(other) && wider.any(|share| share.covers(other))
     }
 
     /// Returns the two shares that a split makes of this one. The first has the same index.
@@ -258,6 +269,13 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn a_share_comes_from_the_holders_of_its_ancestors() {
+        let eighths = ShareCount(8).shares();
+        let sources = eighths.filter(|share| share.may_have_covered("7/8".parse().unwrap()));
+        assert_eq!(Vec::from_iter(sources.map(Share::index)), [0, 1, 3]);
     }
 
     #[test]

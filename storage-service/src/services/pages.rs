@@ -139,12 +139,12 @@ impl PagesService {
         })
     }
 
-    /// Keeps a replica's position, and returns the version of the membership. Sets `is_lost` if that is no longer possible.
+    /// Keeps a replica's position. Sets `is_lost` if that is no longer possible.
     async fn keep(
         &self,
         request: Request<v1::KeepReadableRequest>,
         is_lost: &mut bool,
-    ) -> Result<u64, NoAnswer> {
+    ) -> Result<v1::KeepReadableReply, NoAnswer> {
         let grant = Grant::of(&request)?;
         let request = request.into_inner();
         let admission = Admission::new(&self.segments, grant, request.context, EpochRule::Started).await?;
@@ -173,7 +173,11 @@ impl PagesService {
             return Err(Refused::plain(Refusal::OutOfRange, message).into());
         }
         let membership = admission.open.segment.membership();
-        Ok(membership.map_or(0, |membership| membership.version))
+        Ok(v1::KeepReadableReply {
+            membership_version: membership.map_or(0, |membership| membership.version),
+            share: derived.base().ok_or(DerivedError::NoBase)?.share.number().into(),
+            ..Default::default()
+        })
     }
 
     async fn size(
@@ -325,16 +329,15 @@ impl Pages for PagesService {
         request: Request<v1::KeepReadableRequest>,
     ) -> Result<Response<v1::KeepReadableReply>, Status> {
         let mut is_lost = false;
-        let (membership_version, refused) = match self.keep(request, &mut is_lost).await {
-            Ok(version) => (version, None),
-            Err(NoAnswer::Refused(refused)) => (0, Some(refused.into())),
-            Err(NoAnswer::Failed(status)) => return Err(status),
-        };
-        Ok(Response::new(v1::KeepReadableReply {
-            refused,
-            is_lost,
-            membership_version,
-        }))
+        match self.keep(request, &mut is_lost).await {
+            Ok(reply) => Ok(Response::new(reply)),
+            Err(NoAnswer::Refused(refused)) => Ok(Response::new(v1::KeepReadableReply {
+                refused: Some(refused.into()),
+                is_lost,
+                ..Default::default()
+            })),
+            Err(NoAnswer::Failed(status)) => Err(status),
+        }
     }
 
     async fn hold_read_point(

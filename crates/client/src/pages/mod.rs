@@ -296,6 +296,16 @@ impl PageReader {
             .collect()
     }
 
+    /// Returns the indexes of the segments that may have held this share before a split. They keep it for readers at older positions than
+    /// its new holders have.
+    fn former_holders(&self, share: Share) -> Vec<usize> {
+        let members = (0..).zip(self.membership.all_members());
+        members
+            .filter(|(_, member)| member.share.may_have_covered(share))
+            .map(|(index, _)| index)
+            .collect()
+    }
+
     /// Returns these segments in the order in which a request should try them.
     fn order(&self, holders: &[usize], blocks: usize, now: Instant) -> VecDeque<usize> {
         let ranks = holders

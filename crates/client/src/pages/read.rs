@@ -61,8 +61,8 @@ pub(super) enum SegmentFailure {
 }
 
 impl SegmentFailure {
-    fn is_copying(&self) -> bool {
-        matches!(self, SegmentFailure::Call(CallError::Refused(refused)) if refused.reason == Refusal::Copying)
+    fn is_refusal(&self, reason: Refusal) -> bool {
+        matches!(self, SegmentFailure::Call(CallError::Refused(refused)) if refused.reason == reason)
     }
 }
 
@@ -81,7 +81,18 @@ pub(super) async fn read<Q: Question>(reader: &PageReader, question: Q) -> Resul
         if let Some(message) = cannot_be_built(reader, share, &failures) {
             return Err(PageError::CannotBeBuilt(message));
         }
-        if failures.iter().any(|(_, failure)| failure.is_copying()) {
+        if let Some(share) = share
+            && failures
+                .iter()
+                .any(|(_, failure)| failure.is_refusal(Refusal::OutOfRange))
+            && let Ok(answer) = round(reader, &reader.former_holders(share), question, deadline).await
+        {
+            return Ok(answer);
+        }
+        if failures
+            .iter()
+            .any(|(_, failure)| failure.is_refusal(Refusal::Copying))
+        {
             deadline = Instant::now() + question.patience();
         } else if Instant::now() + PAUSE >= deadline || (question.page().is_some() && reader.is_outdated()) {
             return Err(PageError::NoAnswer(describe(reader, &failures)));
