@@ -79,7 +79,7 @@ pub fn measure(bench: &Bench<'_>, rig: &mut Rig, name: &str, figures: &mut Figur
     figures.compare(&format!("{name}_commit_p99"), p99(&beside), p99(&normal), "ms")
 }
 
-fn commits_of_a_second(rig: &Rig) -> Result<Vec<Transaction>> {
+pub fn commits_of_a_second(rig: &Rig) -> Result<Vec<Transaction>> {
     transactions(
         &rig.server,
         &mut pgbench_command(&rig.server, CLIENTS, 1),

@@ -45,6 +45,7 @@ mod rewrite;
 mod scan;
 mod serverless;
 mod setup;
+mod shares;
 mod standby;
 mod start;
 mod steady;
@@ -156,6 +157,9 @@ pub struct BenchOptions {
     /// Make a volume of this size in the benchmark large-volume, in GB.
     #[arg(long, default_value_t = 50)]
     large_gb: u32,
+    /// Load this much on each side in the benchmark shares, in MB.
+    #[arg(long, default_value_t = 300, default_value_if("quick", "true", "30"), value_parser = clap::value_parser!(u32).range(1..=4000))]
+    shares_mb: u32,
     /// Keep the clusters in this directory in the benchmarks commit-tmpfs and where.
     #[arg(long, value_name = "DIR", default_value = "/dev/shm")]
     tmpfs: PathBuf,
@@ -175,7 +179,7 @@ const USUAL: Range<usize> = 0..9;
 /// Each of these names stands for all benchmarks that begin with it.
 const GROUPS: [&str; 2] = ["serverless", "workday"];
 
-const BENCHMARKS: [(&str, Benchmark); 52] = [
+const BENCHMARKS: [(&str, Benchmark); 53] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -209,6 +213,7 @@ const BENCHMARKS: [(&str, Benchmark); 52] = [
     ("degraded", degraded::run),
     ("idle-volumes", idle_volumes::run),
     ("busy-volumes", busy_volumes::run),
+    ("shares", shares::run),
     ("clone", clone::run),
     ("large-volume", large_volume::run),
     ("archive", archive::run),

@@ -7,13 +7,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
-use deployment::ShutdownMode;
+use deployment::{NodeProcess, ShutdownMode};
 
 use super::figure::Figures;
 use super::kernel::{first_number, require_free};
 use super::positions::wait_until_applied;
 use super::psql::psql;
-use super::setup::{Bench, Rig};
+use super::setup::Bench;
 use crate::report;
 
 const ROUNDS: u32 = 10;
@@ -42,34 +42,34 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         rig.server.stop(ShutdownMode::Fast)
     })?;
     rig.server.start()?;
-    let live = store_megabytes(&rig)?;
+    let live = store_megabytes(&rig.nodes[0])?;
     let mut largest: f64 = 0.0;
     for round in 1..=ROUNDS {
         psql(&rig.server, &format!("{update} AND random() < 0.5"))?;
         wait_until_applied(&rig)?;
-        let size = settled_megabytes(&rig)?;
+        let size = settled_megabytes(&rig.nodes[0])?;
         report::detail(&format!(
             "round {round}: {size:.0} MB, of which {live:.0} MB are live"
         ));
         largest = largest.max(size);
     }
-    figures.compare("rewrite_store", settled_megabytes(&rig)?, live, "MB")?;
+    figures.compare("rewrite_store", settled_megabytes(&rig.nodes[0])?, live, "MB")?;
     figures.compare("rewrite_store_largest", largest, live, "MB")
 }
 
-/// Returns the disk space of the first node, apart from its log.
-fn store_megabytes(rig: &Rig) -> Result<f64> {
+/// Returns the disk space of a node, apart from its log.
+fn store_megabytes(node: &NodeProcess) -> Result<f64> {
     let mut du = Command::new("du");
     du.args(["--summarize", "--block-size=1", "--exclude=log"]);
-    du.arg(rig.nodes[0].data());
+    du.arg(node.data());
     // It fails if a file is removed just then.
     Ok(first_number(&mut du).or_else(|_| first_number(&mut du))? / 1e6)
 }
 
-fn settled_megabytes(rig: &Rig) -> Result<f64> {
+pub fn settled_megabytes(node: &NodeProcess) -> Result<f64> {
     let mut before = 0.0;
     loop {
-        let size = store_megabytes(rig)?;
+        let size = store_megabytes(node)?;
         if (size - before).abs() < 1.0 {
             return Ok(size);
         }
