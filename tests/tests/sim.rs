@@ -9,15 +9,21 @@ use testkit::seeds::{for_each_seed, report_counts, seeds, violation};
 type Counts = BTreeMap<String, u64>;
 
 /// Events that must not be rare.
-const EXPECTED: [&str; 9] = [
+const EXPECTED: [&str; 15] = [
     "changes finished",
+    "changes of page members",
     "files torn",
     "logs cut",
     "logs trimmed",
     "reads by observers",
+    "reads with an old membership",
+    "rebuilds",
     "renewals",
     "rounds of pages",
+    "shares split",
+    "stores narrowed",
     "takeovers during a change",
+    "takeovers during a split",
     "writers fenced",
 ];
 

@@ -15,7 +15,7 @@ use testkit::Random;
 use testkit::records::{FACTS, WalWriter};
 use tokio::sync::watch;
 use tokio::time::sleep;
-use types::Lsn;
+use types::{Lsn, Membership, SegmentMember};
 
 use crate::ledger::{self, check_pages, fail};
 use crate::list::{self, BLOCKS, CAPACITY, FORK, Log, Record, Rows};
@@ -114,6 +114,22 @@ pub async fn read_pages(reader: &PageReader, lsn: Lsn) -> Option<Vec<Rows>> {
     }
 }
 
+fn kind_of_change(before: &Membership, after: &Membership) -> &'static str {
+    let is_narrower = |old: &SegmentMember| {
+        after
+            .member(old.segment)
+            .is_some_and(|new| new.share != old.share)
+    };
+    match (before.is_joint(), after.is_joint()) {
+        (_, true) => "changes begun",
+        (true, false) if before.old_set().all(|member| after.is_voter(member.segment)) => "changes reverted",
+        (true, false) => "changes finished",
+        (false, false) if before.all_members().any(is_narrower) => "shares split",
+        (false, false) if after.share_count < before.share_count => "splits taken back",
+        (false, false) => "changes of page members",
+    }
+}
+
 impl Compute {
     /// Runs until it has lost the volume, or cannot take it.
     pub async fn run(self, random: Random) {
@@ -131,6 +147,10 @@ impl Compute {
             ledger.add(
                 "takeovers during a change",
                 attachment.membership.is_joint().into(),
+            );
+            ledger.add(
+                "takeovers during a split",
+                attachment.membership.is_splitting().into(),
             );
             ledger.add("logs cut", ready.cut_segments as u64);
             SharedLog(Arc::new(Mutex::new(ledger.log_of(&attachment.history, start))))
@@ -217,15 +237,8 @@ impl Writer {
                 attachment.send_replace(Arc::new(changed.clone())),
                 &changed.membership,
             );
-            let is_reverted = before
-                .membership
-                .old_set()
-                .all(|member| after.member(member.segment).is_some());
-            ledger::count(match (after.is_joint(), is_reverted) {
-                (true, _) => "changes begun",
-                (false, true) => "changes reverted",
-                (false, false) => "changes finished",
-            });
+            ledger::with(|ledger| ledger.note_voters(after));
+            ledger::count(kind_of_change(&before.membership, after));
             Ok(())
         });
         while !appender.is_contested() {

@@ -1,4 +1,4 @@
-//! Faults. Those that pass have no limit. A run has at most two that last, which is what a volume is built to survive.
+//! Faults. Those that pass have no limit. Those that last stay within what a volume is built to survive: see [`Losses`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -6,7 +6,8 @@ use std::time::Duration;
 use testkit::Random;
 
 use crate::kernel::{self, Fsync, MachineId};
-use crate::world::{DISK_BYTES, NODES, World, ZONES, milliseconds};
+use crate::shares::Losses;
+use crate::world::{DISK_BYTES, World, ZONES, milliseconds};
 use crate::{ledger, tools};
 
 const LASTING_FAULTS: usize = 2;
@@ -82,13 +83,17 @@ pub struct Faults {
 }
 
 impl Faults {
-    pub fn draw(random: &mut Random) -> Faults {
+    pub fn draw(random: &mut Random, losses: Losses) -> Faults {
+        // A full disk can damage a member, which would be one more loss.
+        let is_left_out = |fault| matches!(fault, Fault::FullDisk) && losses == Losses::ZoneAndNode;
         Faults {
             duration: milliseconds(random, &[2000, 4000, 8000]),
             rate: random.pick(&[15, 30, 60]),
             weights: FAULTS
                 .map(|(fault, weight)| (fault, weight * random.pick(&[0, 1, 1, 4])))
-                .to_vec(),
+                .into_iter()
+                .filter(|(fault, _)| !is_left_out(*fault))
+                .collect(),
             repairs: Vec::new(),
             lost: Vec::new(),
         }
@@ -141,7 +146,7 @@ impl World {
     }
 
     fn strike(&mut self, fault: Fault, until: Duration) -> Option<Repair> {
-        let index = self.random.below(NODES);
+        let index = self.random.below(self.nodes.len());
         let (node, server) = (self.nodes[index].machine, self.computes.first().copied());
         let any = server.filter(|_| self.random.chance(30)).unwrap_or(node);
         tracing::info!("* {fault:?}: node {}, or {any:?}, until {until:?}", index + 1);
@@ -151,7 +156,7 @@ impl World {
             Fault::Kill | Fault::PowerFailure => self.crash(index, fault, until),
             Fault::PowerFailureOfAll => {
                 kernel::wait_for_sync(node, AMBUSH);
-                (0..NODES).for_each(|node| self.cut_power(node));
+                (0..self.nodes.len()).for_each(|node| self.cut_power(node));
             }
             Fault::Pause => {
                 any.set_paused(true);
@@ -163,8 +168,8 @@ impl World {
                     .iter()
                     .map(|node| node.machine)
                     .chain(self.computes.clone());
-                let share = self.random.pick(&[15, 30, 50]);
-                let cut_off = machines.filter(|_| self.random.chance(share)).collect();
+                let percent = self.random.pick(&[15, 30, 50]);
+                let cut_off = machines.filter(|_| self.random.chance(percent)).collect();
                 kernel::partition(cut_off, self.random.chance(30));
                 return Some(Repair::Reconnect);
             }
@@ -224,12 +229,24 @@ impl World {
         }
     }
 
+    fn may_lose(&self, index: usize) -> bool {
+        let lost = self.faults.lost.len();
+        match self.shares.losses {
+            Losses::TwoNodes => lost < LASTING_FAULTS,
+            // Two voters may be left behind.
+            Losses::ShortLog => {
+                lost == 0 && !ledger::with(|ledger| ledger.has_voted(self.nodes[index].machine))
+            }
+            Losses::ZoneAndNode => false,
+        }
+    }
+
     /// A zone has only one spare, and so only one node that dies.
     fn lose(&mut self, index: usize, fault: Fault) {
-        let lost = &mut self.faults.lost;
-        if lost.len() == LASTING_FAULTS {
+        if !self.may_lose(index) {
             return;
         }
+        let lost = &mut self.faults.lost;
         let is_first_of_zone = lost.iter().all(|other| other % ZONES != index % ZONES);
         lost.push(index);
         ledger::count("disks lost");

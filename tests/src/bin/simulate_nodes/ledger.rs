@@ -1,17 +1,17 @@
 //! What all processes have written and claimed, and the invariants that hold between them. It uses none of the product's quorum
 //! arithmetic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use client::Attachment;
 use testkit::Oracle;
 use testkit::records::BASE;
-use types::{ComputeId, Epoch, History, Lsn, Membership, SegmentId};
+use types::{ComputeId, Epoch, History, Lsn, Membership, SegmentId, Share};
 use uuid::Uuid;
 
-use crate::kernel;
+use crate::kernel::{self, MachineId};
 use crate::list::{self, Log, Record, Rows};
 
 const WRITE_QUORUM: usize = 4;
@@ -32,6 +32,10 @@ pub struct Ledger {
     pub segments: BTreeMap<SegmentId, SegmentMarks>,
     /// The last compute's members and the end of its log, while it has nothing left to write or to heal.
     pub settled: Option<(Membership, Lsn)>,
+    /// The addresses of all that have ever been voters.
+    voters: BTreeSet<String>,
+    /// Whether a write quorum was lost during a replacement, so that the volume can only be exported.
+    pub is_beyond_rebuild: bool,
 }
 
 /// What a segment has reported, and may not forget.
@@ -46,6 +50,8 @@ pub struct SegmentMarks {
     pub durable_end: Lsn,
     /// The position at which all of its pages were last found right.
     pub pages_checked_at: Lsn,
+    /// The share of its page store. `None` without a store, and while it deletes other pages.
+    pub share: Option<Share>,
 }
 
 /// No thread blocks while it holds this.
@@ -132,9 +138,19 @@ impl Ledger {
         self.check_starts();
     }
 
-    /// Checks that a write quorum of disks has synced a write, and tells the oracle.
+    pub fn note_voters(&mut self, membership: &Membership) {
+        let voters = membership.members.iter();
+        self.voters.extend(voters.map(|voter| voter.address.clone()));
+    }
+
+    pub fn has_voted(&self, machine: MachineId) -> bool {
+        self.voters.contains(&crate::world::address_of(machine))
+    }
+
+    /// Checks that a write quorum of voters' disks has synced a write, and tells the oracle.
     pub fn acknowledge(&mut self, write: usize) {
-        let copies = kernel::disks_that_synced(write as u32);
+        let disks = kernel::disks_that_synced(write as u32).into_iter();
+        let copies = disks.filter(|machine| self.has_voted(*machine)).count();
         if copies < WRITE_QUORUM {
             fail(
                 "enough copies",
@@ -153,6 +169,7 @@ impl Ledger {
             owner,
             ..
         } = attachment;
+        self.note_voters(&attachment.membership);
         self.starts.insert(*epoch, attachment.start_lsn());
         self.last_held.insert(owner.compute, epoch.number);
         self.claim_durable(

@@ -16,7 +16,8 @@ pub const FORK: RelFork = RelFork {
     },
     fork: ForkNumber::Main,
 };
-pub const BLOCKS: [u32; 4] = [0, 1, 2, 3];
+/// One in each of four shares.
+pub const BLOCKS: [u32; 4] = [4095, 4096, 8192, 12288];
 /// The most rows that the pages hold. One takes 36 bytes.
 pub const CAPACITY: usize = 226 * BLOCKS.len();
 
@@ -40,11 +41,11 @@ pub struct Rows {
 
 impl Record {
     pub fn append(wal: &mut WalWriter, position: usize, write: usize) -> Record {
-        let (block, offset) = (position % BLOCKS.len(), position / BLOCKS.len() + 1);
+        let (block, offset) = (BLOCKS[position % BLOCKS.len()], position / BLOCKS.len() + 1);
         Record {
             raw: wal.heap_insert(
                 FORK,
-                block as u32,
+                block,
                 offset as u16,
                 &[TAG, (write as u32).to_le_bytes()].concat(),
             ),

@@ -2,7 +2,7 @@
 //! docs/verification.md says what it covers.
 //!
 //! * `kernel`: threads, clocks, network and disks that a seed determines
-//! * `world`: the course of a run, and `faults`: what strikes in it
+//! * `world`: the course of a run, `faults`: what strikes in it, and `shares`: its splits
 //! * `node`, `compute`, `tools`: the processes
 //! * `list`: the clients' data as records and pages
 //! * `ledger`: what all processes have claimed, and the invariants
@@ -13,6 +13,7 @@ mod kernel;
 mod ledger;
 mod list;
 mod node;
+mod shares;
 mod tools;
 mod world;
 

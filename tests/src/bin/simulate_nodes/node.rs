@@ -10,9 +10,9 @@ use storage_service::derived::ReadPage;
 use storage_service::node::{Condition, Node, NodeConfig, OpenSegment};
 use testkit::Random;
 use testkit::records::BASE;
-use types::{History, Lsn, PageKey};
+use types::{History, Lsn, PageKey, Share};
 
-use crate::ledger::{self, SegmentMarks, StartedMarks, check_pages, fail};
+use crate::ledger::{self, SegmentMarks, StartedMarks, fail};
 use crate::list::{self, BLOCKS, FORK, Rows};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,6 +37,7 @@ struct Checked {
     log_end: Lsn,
     log_begin: Lsn,
     applied: Lsn,
+    share: Option<Share>,
 }
 
 impl NodeProcess {
@@ -121,6 +122,11 @@ fn check_marks(open: &OpenSegment, disk: usize) -> Lsn {
         }),
         durable_end: view.vdl.min(view.scl),
         pages_checked_at: Lsn::INVALID,
+        share: open
+            .derived
+            .base()
+            .filter(|base| !base.is_narrowing)
+            .map(|base| base.share),
     };
     ledger::with(|ledger| {
         ledger.claim_durable(format_args!("segment {id}"), &history, durable_end.max(applied));
@@ -162,44 +168,64 @@ impl Checked {
         }
     }
 
-    /// Reads the pages at the end of the durable log, and anywhere before it. A refusal is always right.
+    /// Reads the pages at the end of the durable log, and anywhere before it, also those of other shares. A refusal is always right.
     fn read_pages(&mut self, open: &OpenSegment, durable_end: Lsn, random: &mut Random) {
         let (id, applied) = (open.segment.id(), open.derived.applied_lsn());
         if self.applied.is_valid() && applied > self.applied {
             ledger::count("rounds of pages");
         }
         self.applied = applied;
+        let Some(share) = open.derived.share() else { return };
+        let has_narrowed = self.share.replace(share).is_some_and(|before| before != share);
+        if has_narrowed {
+            ledger::count("stores narrowed");
+        }
         let newest = open.derived.indexed_lsn().min(durable_end);
         let earlier = ledger::with(|ledger| {
             let log = list::up_to(&ledger.durable, newest);
-            let is_news = ledger.segments[&id].pages_checked_at < newest;
+            let is_news = has_narrowed || ledger.segments[&id].pages_checked_at < newest;
             is_news.then(|| {
                 log.get(random.below(log.len()))
                     .map_or(BASE, |record| record.raw.end)
             })
         });
+        let (own, others): (Vec<_>, Vec<_>) =
+            (0..BLOCKS.len()).partition(|page| share.holds_block(FORK, BLOCKS[*page]));
         for at in earlier.map(|earlier| [earlier, newest]).into_iter().flatten() {
-            let keys = BLOCKS.map(|block| PageKey::Relation { rel: FORK, block });
-            let Ok(pages) = open.derived.pages(&keys, at) else {
-                continue;
-            };
-            let rows = |page| match page {
-                ReadPage::Page(page) => Rows::of(&page[..]),
-                ReadPage::Zeros => Rows::default(),
-                ReadPage::Failed(why) => fail(
-                    "right pages",
-                    format!("segment {id} cannot build a page at {at}: {why}"),
-                ),
-            };
-            let pages = Vec::from_iter(pages.into_iter().map(rows));
-            ledger::with(|ledger| {
-                check_pages(
-                    format_args!("segment {id} at {at}"),
-                    &pages,
-                    list::up_to(&ledger.durable, at),
-                );
-                ledger.segments.entry(id).or_default().pages_checked_at = at;
-            });
+            if check_pages(open, &own, at) {
+                ledger::with(|ledger| ledger.segments.entry(id).or_default().pages_checked_at = at);
+            }
+            for page in &others {
+                check_pages(open, &[*page], at);
+            }
         }
     }
+}
+
+/// Checks the pages with these indexes in [`BLOCKS`]. Returns false if the store refuses them.
+fn check_pages(open: &OpenSegment, indexes: &[usize], at: Lsn) -> bool {
+    let key = |index: &usize| PageKey::Relation {
+        rel: FORK,
+        block: BLOCKS[*index],
+    };
+    let Ok(pages) = open.derived.pages(&Vec::from_iter(indexes.iter().map(key)), at) else {
+        return false;
+    };
+    let expected = ledger::with(|ledger| list::expected_pages(list::up_to(&ledger.durable, at)));
+    assert_eq!(pages.len(), indexes.len());
+    for (index, page) in indexes.iter().zip(pages) {
+        let rows = match page {
+            ReadPage::Page(page) => Ok(Rows::of(&page[..])),
+            ReadPage::Zeros => Ok(Rows::default()),
+            ReadPage::Failed(why) => Err(why),
+        };
+        let (id, block, expected) = (open.segment.id(), BLOCKS[*index], &expected[*index]);
+        if rows.as_ref().ok() != Some(expected) {
+            fail(
+                "right pages",
+                format!("segment {id} has {rows:?} in block {block} at {at}, but the log gives {expected:?}"),
+            );
+        }
+    }
+    true
 }

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use client::{ClientConfig, Maintenance, PageReader, Source, TakeRequest, Taken};
+use client::{
+    Attachment, ClientConfig, Maintenance, PageReader, RebuildFailure, RebuildPlan, Source, TakeRequest,
+    Taken,
+};
+use quorum::writer::rebuild::RebuildError;
 use testkit::Random;
 use testkit::records::{BASE, FACTS, control_file};
-use types::{Base, ContentItem};
+use types::{Base, ContentItem, Lsn, ShareCount};
 use uuid::Uuid;
 
 use crate::compute::{check_refusal, log_progress, read_pages};
@@ -13,10 +17,20 @@ use crate::ledger::{self, check_pages};
 use crate::list;
 
 const MAINTENANCE_POLL: Duration = Duration::from_millis(250);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The longest pause between two reads with an old membership.
+const READ_PAUSE: Duration = Duration::from_secs(3);
 
 /// Creates the volume, and calls `before_import` before it imports an empty cluster.
-pub async fn create(config: ClientConfig, request: TakeRequest, before_import: impl FnOnce()) {
-    let created = client::create_volume(&config, FACTS.system_identifier, None, &log_progress).await;
+pub async fn create(
+    config: ClientConfig,
+    shares: ShareCount,
+    request: TakeRequest,
+    before_import: impl FnOnce(),
+) {
+    let created =
+        client::create_volume_with_shares(&config, FACTS.system_identifier, None, shares, &log_progress)
+            .await;
     created.expect("all nodes answer");
     before_import();
     let Ok(Taken::Empty(empty)) = client::take_volume(&config, request, &log_progress).await else {
@@ -42,16 +56,66 @@ pub async fn observe(config: ClientConfig) {
     };
     let vdl = volume.vdl.max(BASE);
     ledger::with(|ledger| ledger.claim_durable("an observer", &volume.history, vdl));
-    let reader = PageReader::new(volume, &config.transport).expect("the addresses are valid");
-    if let Some(pages) = read_pages(&reader, vdl).await {
-        ledger::with(|ledger| {
-            check_pages(
-                format_args!("an observer at {vdl}"),
-                &pages,
-                list::up_to(&ledger.durable, vdl),
-            )
-        });
+    if check_durable_pages(&config, volume, vdl).await {
         ledger::count("reads by observers");
+    }
+}
+
+/// Keeps reading the newest durable pages, each time with the membership that it has seen first.
+pub async fn read_with_old_membership(config: ClientConfig, mut random: Random) {
+    let Ok(volume) = client::observe_volume(&config).await else {
+        return;
+    };
+    loop {
+        tokio::time::sleep(random.up_to(READ_PAUSE)).await;
+        let end = ledger::with(|ledger| ledger.durable.last().map_or(BASE, |record| record.raw.end));
+        if check_durable_pages(&config, volume.clone(), end).await {
+            ledger::count("reads with an old membership");
+        }
+    }
+}
+
+/// Returns false if the pages cannot be read.
+async fn check_durable_pages(config: &ClientConfig, volume: Attachment, at: Lsn) -> bool {
+    let reader = PageReader::new(volume, &config.transport).expect("the addresses are valid");
+    let Some(pages) = read_pages(&reader, at).await else {
+        return false;
+    };
+    ledger::with(|ledger| {
+        check_pages(
+            format_args!("an observer at {at}"),
+            &pages,
+            list::up_to(&ledger.durable, at),
+        )
+    });
+    true
+}
+
+/// Splits the volume, and tries again after any error.
+pub async fn split(config: ClientConfig, count: ShareCount) {
+    while let Err(error) = client::split_volume(&config, count, &log_progress).await {
+        tracing::info!("cannot split into {count} shares: {error}");
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Gives the volume a write quorum, if it lacks one.
+pub async fn rebuild(config: ClientConfig) {
+    loop {
+        tokio::time::sleep(RETRY_PAUSE).await;
+        let Ok(located) = client::locate_volume(&config).await else {
+            continue;
+        };
+        let outcome = async { RebuildPlan::of(&located)?.carry_out(&config.transport).await };
+        match outcome.await {
+            Ok(()) => return ledger::count("rebuilds"),
+            Err(RebuildFailure::Rule(RebuildError::NotNeeded)) => return,
+            Err(RebuildFailure::Rule(RebuildError::Joint)) => {
+                ledger::count("rebuilds refused during a change");
+                return ledger::with(|ledger| ledger.is_beyond_rebuild = true);
+            }
+            Err(error) => tracing::info!("cannot rebuild: {error}"),
+        }
     }
 }
 
@@ -63,8 +127,8 @@ pub async fn order_replacement(config: ClientConfig, mut random: Random) {
     let Ok(reports) = client::probe(&config).await else {
         return;
     };
-    let members = &volume.membership.members;
-    let old = &members[random.below(members.len())];
+    let members = Vec::from_iter(volume.membership.all_members());
+    let old = random.pick(&members);
     let mut spares = client::candidates(&reports).into_iter();
     if let Some(spare) =
         spares.find(|node| node.az == old.az && members.iter().all(|member| member.node != node.node))

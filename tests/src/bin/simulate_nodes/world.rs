@@ -10,7 +10,7 @@ use client::{ClientConfig, OwnFiles, TakeRequest};
 use storage_service::derived::RedoThreads;
 use storage_service::node::NodeConfig;
 use testkit::Random;
-use types::{AzName, ComputeId, NodeName, Owner, SegmentId};
+use types::{AzName, ComputeId, NodeName, Owner, SegmentMember, ShareCount, Way};
 use uuid::Uuid;
 
 use crate::compute::Compute;
@@ -18,19 +18,18 @@ use crate::faults::{Faults, Repair};
 use crate::kernel::{self, Fsync, MachineId, Weather};
 use crate::ledger::{self, fail};
 use crate::node::NodeProcess;
+use crate::shares::{self, Losses, SharePlan};
 use crate::tools;
 
 pub const ZONES: usize = 3;
-/// Each zone has a spare.
-pub const NODES: usize = 3 * ZONES;
 /// The number of servers that take turns. Each can have several processes, as after a copy of its directory.
 const COMPUTES: usize = 3;
 const PORT: u16 = 7101;
 pub const DISK_BYTES: u64 = 8 << 30;
 /// How often to start the processes that are missing.
-const TICK: Duration = Duration::from_millis(100);
+pub const TICK: Duration = Duration::from_millis(100);
 /// The longest time from the end of the faults until the volume is whole.
-const HEALING_PATIENCE: Duration = Duration::from_secs(120);
+pub const HEALING_PATIENCE: Duration = Duration::from_secs(120);
 
 pub struct NodeMachine {
     pub machine: MachineId,
@@ -44,6 +43,7 @@ pub struct World {
     pub computes: Vec<MachineId>,
     pub tools: Vec<MachineId>,
     pub faults: Faults,
+    pub shares: SharePlan,
     pub config: ClientConfig,
     pub fsync: Fsync,
     pub replace_after: Duration,
@@ -56,6 +56,10 @@ pub fn milliseconds(random: &mut Random, choices: &[u64]) -> Duration {
     Duration::from_millis(random.pick(choices))
 }
 
+pub fn address_of(node: MachineId) -> String {
+    format!("{}:{PORT}", node.address())
+}
+
 impl NodeMachine {
     fn is_stopping(&self) -> bool {
         self.process.must_stop.load(Ordering::Relaxed) && self.machine.has_process()
@@ -65,19 +69,24 @@ impl NodeMachine {
 impl World {
     pub fn new(seed: u64, has_lying_disks: bool) -> World {
         let mut random = Random::new(seed);
+        let shares = SharePlan::draw(&mut random);
+        tracing::info!("{shares:?}");
         let root = std::path::Path::new("/tmp");
         kernel::mount_empty(root, DISK_BYTES);
         let mut settings = NodeConfig::new("", "", String::new(), root.to_owned());
         settings.lease = milliseconds(&mut random, &[1500, 3000]);
         settings.log.file_bytes = random.pick(&[8 << 10, 64 << 10]);
         settings.log.retention_bytes = 0;
+        if shares.losses == Losses::ShortLog {
+            settings.log.kept_bytes = 0;
+        }
         settings.derived.round_wal_bytes = random.pick(&[4 << 10, 1 << 20, 512 << 20]);
         settings.derived.idle_before_round = milliseconds(&mut random, &[300, 10_000]);
         let redo_threads = NonZeroUsize::MIN.saturating_add(random.below(2));
         let node = |index| {
             let (machine, name) = (MachineId::add(), format!("n{}", index + 1));
             let mut config = NodeConfig {
-                listen: format!("{}:{PORT}", machine.address()),
+                listen: address_of(machine),
                 data: root.join(&name),
                 name: NodeName(name),
                 az: AzName(format!("az{}", index % ZONES + 1)),
@@ -97,21 +106,22 @@ impl World {
                 down_until: Duration::ZERO,
             }
         };
-        let nodes = Vec::from_iter((0..NODES).map(node));
+        let nodes = Vec::from_iter((0..shares.nodes()).map(node));
         let addresses = Vec::from_iter(nodes.iter().map(|node| node.process.config.listen.as_str()));
         World {
             config: ClientConfig::parse(&addresses.join(",")).expect("the addresses are valid"),
             nodes,
             computes: Vec::new(),
             tools: Vec::new(),
-            faults: Faults::draw(&mut random),
+            faults: Faults::draw(&mut random, shares.losses),
             fsync: Fsync {
                 longest: milliseconds(&mut random, &[1, 5, 20]),
                 is_lying: has_lying_disks,
             },
             replace_after: milliseconds(&mut random, &[500, 2000]),
             write_pause: milliseconds(&mut random, &[30, 100, 300]),
-            disks: NODES,
+            disks: shares.nodes(),
+            shares,
             random,
         }
     }
@@ -128,8 +138,9 @@ impl World {
         };
         tracing::info!("{weather:?}");
         kernel::set_weather(weather);
-        let end = kernel::now() + self.faults.duration;
-        while kernel::now() < end {
+        let begin = kernel::now();
+        while kernel::now() < begin + self.faults.duration {
+            self.split_if_due(kernel::now() - begin);
             self.start_missing(false);
             let pause = self.random.up_to(2 * TICK);
             std::thread::sleep(pause);
@@ -144,39 +155,62 @@ impl World {
             .chain(&self.tools)
             .for_each(|machine| machine.kill());
         if self.random.chance(30) {
-            (0..NODES).for_each(|node| self.cut_power(node));
+            (0..self.nodes.len()).for_each(|node| self.cut_power(node));
         }
-        let deadline = kernel::now() + HEALING_PATIENCE;
-        while !is_whole() || self.nodes.iter().any(NodeMachine::is_stopping) {
-            if kernel::now() > deadline {
-                let state = ledger::with(|ledger| format!("{:#?}\n{:#?}", ledger.settled, ledger.segments));
-                fail("healing completes", state);
-            }
-            self.start_missing(true);
-            std::thread::sleep(TICK);
+        if self.shares.losses != Losses::ZoneAndNode || self.lose_zone_and_node() {
+            self.heal();
         }
         let seconds = kernel::now().as_secs();
         ledger::with(|ledger| ledger.add("simulated seconds", seconds));
     }
 
-    /// Makes the volume on the first six nodes. Sometimes one of them misses the import.
+    fn heal(&mut self) {
+        if self.shares.has_shares() {
+            self.start_outdated_reader();
+        }
+        let deadline = kernel::now() + HEALING_PATIENCE;
+        while !is_whole(self.shares.aim) || self.nodes.iter().any(NodeMachine::is_stopping) {
+            if kernel::now() > deadline {
+                let state = ledger::with(|ledger| format!("{:#?}\n{:#?}", ledger.settled, ledger.segments));
+                fail("healing completes", state);
+            }
+            self.start_missing(true);
+            self.split_if_forgotten();
+            std::thread::sleep(TICK);
+        }
+    }
+
+    /// Makes the volume on the first nodes. Sometimes one of them misses the import.
     fn create_volume(&mut self) {
         self.start_nodes();
         std::thread::sleep(30 * self.fsync.longest);
-        let absent = self.random.chance(15).then(|| self.random.below(2 * ZONES));
+        let (count, members) = (self.shares.created, shares::members(self.shares.created));
+        let is_one_absent = self.shares.losses == Losses::TwoNodes && self.random.chance(15);
+        let absent = is_one_absent.then(|| self.random.below(members));
         self.faults.lost.extend(absent);
         let absent = absent.map(|node| self.nodes[node].machine);
         let (mut config, request) = (self.config.clone(), self.take_request(true));
-        config.nodes.truncate(2 * ZONES);
+        config.nodes.truncate(members);
         let tool = self.start_tool(async move |_| {
-            tools::create(config, request, || absent.into_iter().for_each(MachineId::kill)).await;
+            tools::create(config, count, request, || {
+                absent.into_iter().for_each(MachineId::kill)
+            })
+            .await;
         });
         while tool.has_process() {
             std::thread::sleep(TICK / 10);
         }
+        if self.shares.has_shares() {
+            self.start_outdated_reader();
+        }
     }
 
-    fn start_nodes(&mut self) {
+    fn start_outdated_reader(&mut self) {
+        let config = self.config.clone();
+        self.start_tool(async move |random| tools::read_with_old_membership(config, random).await);
+    }
+
+    pub fn start_nodes(&mut self) {
         for node in &self.nodes {
             if kernel::now() >= node.down_until && !node.machine.has_process() {
                 let (process, random) = (node.process.clone(), Random::new(self.random.bits()));
@@ -254,23 +288,27 @@ impl World {
     }
 }
 
-/// Whether the last compute has committed, and each of six members, two in each zone, has all pages by itself.
-fn is_whole() -> bool {
+/// Whether the last compute has committed, each zone has two voters and one holder of each share, and each member has by itself all pages
+/// of its share and no others.
+fn is_whole(aim: ShareCount) -> bool {
     ledger::with(|ledger| {
         let Some((membership, end)) = &ledger.settled else {
             return false;
         };
-        let members = &membership.members;
-        let has_pages = |segment: &SegmentId| {
-            ledger
-                .segments
-                .get(segment)
-                .is_some_and(|marks| marks.pages_checked_at >= *end)
+        let (voters, members) = (&membership.members, Vec::from_iter(membership.all_members()));
+        let is_complete = |member: &&SegmentMember| {
+            let marks = ledger.segments.get(&member.segment);
+            member.way == Way::Stays
+                && member.share.count() == aim
+                && marks
+                    .is_some_and(|marks| marks.pages_checked_at >= *end && marks.share == Some(member.share))
         };
-        let in_zone_of = |zone: &AzName| members.iter().filter(|member| member.az == *zone).count();
-        BTreeSet::from_iter(members.iter().map(|member| &member.node)).len() == 2 * ZONES
-            && members
-                .iter()
-                .all(|member| has_pages(&member.segment) && in_zone_of(&member.az) == 2)
+        let voters_in = |zone: &AzName| voters.iter().filter(|voter| voter.az == *zone).count();
+        let nodes = BTreeSet::from_iter(members.iter().map(|member| &member.node));
+        let holders = BTreeSet::from_iter(members.iter().map(|member| (&member.az, member.share)));
+        [members.len(), nodes.len()] == [shares::members(aim); 2]
+            && holders.len() == ZONES * aim.get() as usize
+            && members.iter().all(|member| voters_in(&member.az) == 2)
+            && members.iter().all(is_complete)
     })
 }

@@ -152,13 +152,11 @@ pub fn wait_for_sync(machine: MachineId, patience: Duration) {
     });
 }
 
-/// Returns the number of machines that have ever synced a write with [`TAG`](super::TAG) and this number.
-pub fn disks_that_synced(number: u32) -> usize {
+/// Returns the machines that have ever synced a write with [`TAG`](super::TAG) and this number.
+pub fn disks_that_synced(number: u32) -> Vec<MachineId> {
     enter(|kernel, _| {
-        kernel
-            .machines
-            .iter()
-            .filter(|machine| machine.disk.synced_tags.contains(&number))
-            .count()
+        let machines = kernel.machines.iter().enumerate();
+        let synced = machines.filter(|(_, machine)| machine.disk.synced_tags.contains(&number));
+        synced.map(|(index, _)| MachineId(index)).collect()
     })
 }
