@@ -14,6 +14,7 @@ mod peers;
 mod rebuild;
 mod requests;
 mod segment;
+mod shares;
 mod succession;
 mod takeover;
 mod volume;

@@ -2,6 +2,7 @@
 
 use testkit::seeds::try_seed;
 
+use crate::shares;
 use crate::world::World;
 
 const MAX_SEEDS: u64 = 1000;
@@ -27,6 +28,16 @@ pub enum Rule {
     AllSurvivorsPromise,
     AllSurvivorsStart,
     AllSurvivorsChange,
+    OnlyVotersCount,
+    CopyCoversShare,
+    TrimKeepsShareFloor,
+    OfferKeepsShareFloor,
+    NarrowOnlySettled,
+    NarrowOnlyServed,
+    HalfBeforeParents,
+    ReplacedHolderStays,
+    CloneInTwoZones,
+    ImportInTwoZones,
 }
 
 const RULES: &[Rule] = &[
@@ -53,26 +64,44 @@ const REBUILD_RULES: &[Rule] = &[
     Rule::AllSurvivorsChange,
 ];
 
+const SHARE_RULES: &[Rule] = &[
+    Rule::OnlyVotersCount,
+    Rule::CopyCoversShare,
+    Rule::TrimKeepsShareFloor,
+    Rule::OfferKeepsShareFloor,
+    Rule::NarrowOnlySettled,
+    Rule::NarrowOnlyServed,
+    Rule::HalfBeforeParents,
+    Rule::ReplacedHolderStays,
+    Rule::CloneInTwoZones,
+    Rule::ImportInTwoZones,
+];
+
 #[test]
 fn every_removed_rule_is_found() {
-    assert_found(RULES, World::new);
+    assert_found(RULES, |seed, rule| World::new(seed, rule).run());
 }
 
 #[test]
 fn every_removed_rule_of_a_rebuild_is_found() {
-    assert_found(REBUILD_RULES, World::with_rebuilds);
+    assert_found(REBUILD_RULES, |seed, rule| World::with_rebuilds(seed, rule).run());
 }
 
-fn assert_found(rules: &[Rule], world: fn(u64, Option<Rule>) -> World) {
+#[test]
+fn every_removed_rule_of_shares_is_found() {
+    assert_found(SHARE_RULES, |seed, rule| shares::World::new(seed, rule).run());
+}
+
+fn assert_found<T>(rules: &[Rule], run: fn(u64, Option<Rule>) -> T) {
     let mut missed = Vec::new();
     println!("\n| without | checker | seeds |");
     for &rule in rules {
-        let fail = |seed| Some((seed, try_seed(|| world(seed, Some(rule)).run()).err()?));
+        let fail = |seed| Some((seed, try_seed(|| run(seed, Some(rule))).err()?));
         match (1..=MAX_SEEDS).find_map(fail) {
             Some((seed, violation)) => {
                 println!("| {rule:?} | {} | {seed} |", violation.checker);
                 assert!(
-                    try_seed(|| world(seed, None).run()).is_ok(),
+                    try_seed(|| run(seed, None)).is_ok(),
                     "seed {seed} also fails with all rules"
                 );
             }
