@@ -9,9 +9,10 @@ use testkit::seeds::{for_each_seed, report_counts, seeds, violation};
 type Counts = BTreeMap<String, u64>;
 
 /// Events that must not be rare.
-const EXPECTED: [&str; 15] = [
+const EXPECTED: [&str; 16] = [
     "changes finished",
     "changes of page members",
+    "exports",
     "files torn",
     "logs cut",
     "logs trimmed",

@@ -20,7 +20,7 @@ pub const BASE: Base = Base {
     lsn: Lsn(1000),
 };
 pub const VOLUME: VolumeId = VolumeId(Uuid::from_u128(2));
-const FACTS: ClusterFacts = ClusterFacts {
+pub const FACTS: ClusterFacts = ClusterFacts {
     system_identifier: 4,
     timeline: 1,
     wal_segment_bytes: 16 << 20,

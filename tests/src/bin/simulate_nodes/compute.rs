@@ -291,9 +291,9 @@ impl Writer {
             let pause = self.random.borrow_mut().up_to(4 * POLL);
             sleep(pause).await;
             let (appender, log) = (self.appender(), self.log.0.lock().clone());
-            let oldest = list::up_to(&log, appender.vdl())
-                .len()
-                .saturating_sub(READ_POINT_LAG);
+            // A store finishes narrowing only when the read point has passed the records of the pages that it gives up.
+            let lag = if self.is_done.get() { 1 } else { READ_POINT_LAG };
+            let oldest = list::up_to(&log, appender.vdl()).len().saturating_sub(lag);
             let end_of = |index: usize| log.get(index).map_or(start, |record| record.raw.end.max(start));
             appender.set_pgmrpl(end_of(oldest));
             let lsn = end_of(oldest + self.random.borrow_mut().below(log.len() - oldest));

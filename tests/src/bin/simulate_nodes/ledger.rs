@@ -161,6 +161,19 @@ impl Ledger {
         self.add("commits acknowledged", 1);
     }
 
+    /// Checks that an exported log has all records that anybody has taken for durable.
+    pub fn check_export(&self, log: &Log) {
+        let mut records = self.durable.iter().enumerate();
+        if let Some((_, lost)) =
+            records.find(|(index, record)| !log.get(*index).is_some_and(|own| Arc::ptr_eq(own, record)))
+        {
+            fail(
+                "nothing lost",
+                format!("an export lacks the record that ends at {}", lost.raw.end),
+            );
+        }
+    }
+
     /// Checks the start of an epoch that a write quorum has reached.
     pub fn note_holder(&mut self, attachment: &Attachment) {
         let Attachment {

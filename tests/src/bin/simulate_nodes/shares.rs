@@ -119,7 +119,7 @@ impl World {
         self.shares.operator = Some(self.start_tool(async move |_| tools::split(config, count).await));
     }
 
-    /// Wipes a zone and one more node, and rebuilds the volume. Returns whether it has a write quorum afterwards.
+    /// Wipes a zone and one more node, and exports and rebuilds the volume. Returns whether it has a write quorum afterwards.
     pub fn lose_zone_and_node(&mut self) -> bool {
         let zone = self.random.below(ZONES);
         let (mut lost, others): (Vec<_>, Vec<_>) =
@@ -130,11 +130,14 @@ impl World {
         ledger::count("zones lost");
 
         let config = self.config.clone();
-        let operator = self.start_tool(async move |_| tools::rebuild(config).await);
+        let operator = self.start_tool(async move |_| tools::rescue(config).await);
         let deadline = kernel::now() + HEALING_PATIENCE;
         while operator.has_process() {
             if kernel::now() > deadline {
-                ledger::fail("healing completes", "the volume cannot be read or rebuilt");
+                ledger::fail(
+                    "healing completes",
+                    "the volume can be neither exported nor rebuilt",
+                );
             }
             self.start_nodes();
             std::thread::sleep(TICK);

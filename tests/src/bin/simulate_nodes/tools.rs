@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use client::{
-    Attachment, ClientConfig, Maintenance, PageReader, RebuildFailure, RebuildPlan, Source, TakeRequest,
-    Taken,
+    Attachment, ClientConfig, HeldReadPoint, LogEnd, Maintenance, ObserveError, PageReader, RebuildFailure,
+    RebuildPlan, Source, TakeRequest, Taken,
 };
 use quorum::writer::rebuild::RebuildError;
 use testkit::Random;
@@ -61,9 +61,9 @@ pub async fn observe(config: ClientConfig) {
     }
 }
 
-/// Keeps reading the newest durable pages, each time with the membership that it has seen first.
+/// Keeps reading the newest durable pages, under any later epoch, but always with the membership that it has seen first.
 pub async fn read_with_old_membership(config: ClientConfig, mut random: Random) {
-    let Ok(volume) = client::observe_volume(&config).await else {
+    let Ok(mut volume) = client::observe_volume(&config).await else {
         return;
     };
     loop {
@@ -71,6 +71,11 @@ pub async fn read_with_old_membership(config: ClientConfig, mut random: Random) 
         let end = ledger::with(|ledger| ledger.durable.last().map_or(BASE, |record| record.raw.end));
         if check_durable_pages(&config, volume.clone(), end).await {
             ledger::count("reads with an old membership");
+        } else if let Ok(current) = client::observe_volume(&config).await {
+            volume = Attachment {
+                membership: volume.membership,
+                ..current
+            };
         }
     }
 }
@@ -99,10 +104,35 @@ pub async fn split(config: ClientConfig, count: ShareCount) {
     }
 }
 
-/// Gives the volume a write quorum, if it lacks one.
-pub async fn rebuild(config: ClientConfig) {
+/// Reads the end of a volume without a writer, as an export does. Returns false if the pages cannot be read.
+async fn export(config: &ClientConfig) -> Result<bool, ObserveError> {
+    let LogEnd { mut volume, lsn } =
+        client::observe_log_end(config, client::observe_volume(config).await?).await?;
+    volume.vdl = lsn.max(BASE);
+    let held = HeldReadPoint::hold(&volume, volume.vdl, &config.transport).await?;
+    volume.membership = held.among(&volume.membership);
+    let log = ledger::with(|ledger| ledger.log_of(&volume.history, lsn));
+    let reader = PageReader::new(volume, &config.transport)?;
+    let Some(pages) = read_pages(&reader, lsn.max(BASE)).await else {
+        return Ok(false);
+    };
+    check_pages(format_args!("an export at {lsn}"), &pages, &log);
+    ledger::with(|ledger| ledger.check_export(&log));
+    Ok(true)
+}
+
+/// Exports the volume, and gives it a write quorum if it lacks one. One of the two must be possible.
+pub async fn rescue(config: ClientConfig) {
+    let mut is_exported = false;
     loop {
         tokio::time::sleep(RETRY_PAUSE).await;
+        if !is_exported {
+            match export(&config).await {
+                Ok(has_read) => is_exported = has_read,
+                Err(error) => tracing::info!("cannot export: {error}"),
+            }
+            ledger::count(if is_exported { "exports" } else { "exports refused" });
+        }
         let Ok(located) = client::locate_volume(&config).await else {
             continue;
         };
@@ -110,7 +140,7 @@ pub async fn rebuild(config: ClientConfig) {
         match outcome.await {
             Ok(()) => return ledger::count("rebuilds"),
             Err(RebuildFailure::Rule(RebuildError::NotNeeded)) => return,
-            Err(RebuildFailure::Rule(RebuildError::Joint)) => {
+            Err(RebuildFailure::Rule(RebuildError::Joint)) if is_exported => {
                 ledger::count("rebuilds refused during a change");
                 return ledger::with(|ledger| ledger.is_beyond_rebuild = true);
             }

@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::{Segment, World, planner};
 use crate::mutations::Rule;
-use crate::volume::{BASE, index_of, member, segment_id};
+use crate::volume::{BASE, FACTS, index_of, member, segment_id};
 
 impl World {
     /// Sends one record to the members that have all earlier ones.
@@ -152,8 +152,8 @@ impl World {
             return;
         };
         let has_promised = |segment| voters.iter().any(|voter| voter.segment == segment);
-        let mut memberships = [&self.membership, &highest].into_iter();
-        if memberships.all(|membership| QuorumSet::of(membership).is_write_quorum(has_promised)) {
+        let quorums = [&self.membership, &highest].map(QuorumSet::of);
+        if quorums.iter().all(|quorum| quorum.is_write_quorum(has_promised)) {
             if highest.version < self.membership.version {
                 self.count("proposals lost");
             }
@@ -211,7 +211,7 @@ impl World {
                     base: Some(BASE),
                     vdl: segment.scl.min(self.vdl),
                     membership: segment.membership.clone(),
-                    facts: None,
+                    facts: Some(FACTS),
                 },
                 pages_at: segment.store.map(|_| segment.scl.min(self.vdl)),
                 end: segment.scl,
