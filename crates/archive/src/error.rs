@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use types::{Lsn, VolumeId};
+use types::{Lsn, Share, ShareCount, VolumeId};
 
 use crate::Timestamp;
 
@@ -47,6 +47,12 @@ pub enum ArchiveError {
     Damaged { name: String, problem: String },
     #[error("the archive has no snapshot of the volume yet")]
     NoSnapshot,
+    #[error("the archive has no snapshot of share {0} yet")]
+    NoSnapshotOf(Share),
+    #[error(
+        "the archive has that moment only in {0} shares, and shares are never merged: restore it with --shares {0}"
+    )]
+    TooFewShares(ShareCount),
     #[error("the archive has a gap: it lacks the WAL from {} to {}", .0.start, .0.end)]
     Gap(Range<Lsn>),
     #[error("the target is before the first snapshot: the earliest possible one is {time}, or LSN {lsn}")]
@@ -77,6 +83,8 @@ impl ArchiveError {
             | Self::Missing(_)
             | Self::Damaged { .. }
             | Self::NoSnapshot
+            | Self::NoSnapshotOf(_)
+            | Self::TooFewShares(_)
             | Self::Gap(_)
             | Self::TooEarly { .. }
             | Self::TooLate { .. } => false,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use types::{ArchiveSummary, ClusterFacts, Lsn};
+use types::{ArchiveSummary, ArchivedShare, ClusterFacts, Lsn};
 
 use crate::manifest::CANCELED;
 use crate::{ArchiveError, Object, Result, SnapshotName, Timestamp, VolumeArchive};
@@ -72,12 +72,15 @@ impl Inventory {
         let names = self
             .below("snapshots/")
             .filter(|(_, object)| object.bytes != CANCELED.len() as u64);
-        names
+        let mut names: Vec<_> = names
             .filter_map(|(name, _)| SnapshotName::parse(name.split_once('/')?.1.strip_suffix(suffix)?))
-            .collect()
+            .filter(|name| *name != SnapshotName::FENCE)
+            .collect();
+        names.sort_unstable();
+        names
     }
 
-    /// Returns the complete snapshots, oldest first.
+    /// Returns the complete snapshots of all shares, oldest first.
     pub fn snapshots(&self) -> Vec<SnapshotName> {
         self.manifests(".json")
     }
@@ -153,32 +156,39 @@ impl VolumeArchive {
     /// # Errors
     /// The store fails.
     pub async fn summarize(&self, inventory: &Inventory) -> Result<ArchiveSummary> {
-        let mut snapshots = inventory.snapshots();
-        let oldest = self.first_whole(inventory, snapshots.clone()).await?;
-        snapshots.reverse();
-        let newest = self
-            .first_whole(inventory, snapshots)
-            .await?
-            .map(|manifest| manifest.name);
-        let (gaps, last_wal) = (
-            inventory.gaps(),
-            inventory.wal.iter().max_by_key(|((_, end), _)| *end),
-        );
-        Ok(ArchiveSummary {
+        Ok(self.summarize_shares(inventory).await?.0)
+    }
+
+    /// Does the same, and also describes each of [`Inventory::shares`].
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn summarize_shares(
+        &self,
+        inventory: &Inventory,
+    ) -> Result<(ArchiveSummary, Vec<ArchivedShare>)> {
+        let mut shares = Vec::new();
+        for share in inventory.shares() {
+            shares.push(self.summarize_share(inventory, share).await?);
+        }
+        let oldest_times: Option<Vec<_>> = shares.iter().map(|share| share.oldest_restore_time_us).collect();
+        // `None` is less than any value.
+        let least = |value: fn(&ArchivedShare) -> Option<_>| shares.iter().map(value).min().flatten();
+        let last_wal = inventory.wal.iter().max_by_key(|((_, end), _)| *end);
+        let summary = ArchiveSummary {
             archived_lsn: inventory.end(),
             archived_at_us: last_wal.map(|(_, object)| object.written.0),
-            oldest_restore_time_us: oldest.map(|manifest| manifest.time.0),
-            snapshot_lsn: newest
-                .map(|snapshot| snapshot.applied)
-                .filter(|applied| gaps.iter().all(|gap| gap.end <= *applied)),
-            snapshot_at_us: newest.map(|snapshot| inventory.completed_at(snapshot).0),
+            oldest_restore_time_us: oldest_times.and_then(|times| times.into_iter().max()),
+            snapshot_lsn: least(ArchivedShare::usable_snapshot).map(|snapshot| snapshot.lsn),
+            snapshot_at_us: least(|share| share.snapshot).map(|snapshot| snapshot.at_us),
             verified_at_us: inventory
                 .below("verified.")
                 .map(|(_, object)| object.written.0)
                 .max(),
             bytes: inventory.objects.values().map(|object| object.bytes).sum(),
-            gaps: gaps.len() as u64,
+            gaps: inventory.gaps().len() as u64,
             archive_id: self.id,
-        })
+        };
+        Ok((summary, shares))
     }
 }

@@ -7,6 +7,7 @@
 //!         /files/<uuid>.<n>                             a piece of a page store's file
 //!         /snapshots/<applied>.<log_from>.<uuid>.open   the manifest, written before the files
 //!         /snapshots/<applied>.<log_from>.<uuid>.json   the same, written after them
+//!         /files/<k>-<n>/…, /snapshots/<k>-<n>/…        the same for share k/n; earlier releases ignore these names
 //!         /values/<name>.<epoch>.<number>               the newest configuration and statistics
 //!         /verified.<uuid>                              left by a verification that found nothing wrong
 //!         /expired.<lsn>.<segment>                      a former member's vote to delete all of this
@@ -15,6 +16,7 @@
 //! Invariant: no object is changed, and what a complete snapshot names exists as long as the snapshot does. Any number of
 //! processes may upload and delete at the same time. There is no lease and no catalog. The crate knows nothing of nodes.
 
+mod choose;
 mod delete;
 mod envelope;
 mod error;
@@ -27,6 +29,7 @@ mod read_wal;
 mod restore;
 mod resume;
 mod retention;
+mod shares;
 mod store;
 mod timestamp;
 mod upload_snapshot;

@@ -11,6 +11,7 @@ pub struct ListedArchive {
     /// As it was when the archive was begun.
     pub name: Option<VolumeName>,
     pub key_fingerprint: Option<String>,
+    /// With shares, when the last of them got its oldest snapshot. `None` if one has none.
     pub oldest_snapshot_at: Option<Timestamp>,
     /// When WAL was last uploaded.
     pub archived_at: Option<Timestamp>,
@@ -51,10 +52,9 @@ impl Archive {
         match self.read_claim(volume).await {
             Ok(claim) => {
                 let inventory = self.list_of(&claim.identity, "").await?;
-                listed.oldest_snapshot_at = inventory
-                    .snapshots()
-                    .first()
-                    .map(|oldest| inventory.completed_at(*oldest));
+                let oldest = |share| Some(inventory.completed_at(*inventory.snapshots_of(share).first()?));
+                let times: Option<Vec<_>> = inventory.shares().into_iter().map(oldest).collect();
+                listed.oldest_snapshot_at = times.and_then(|times| times.into_iter().max());
                 listed.archived_at = inventory.wal.values().map(|object| object.written).max();
                 listed.bytes = inventory.objects.values().map(|object| object.bytes).sum();
                 (listed.name, listed.key_fingerprint) = (claim.identity.name, claim.key_fingerprint);

@@ -4,9 +4,10 @@ use std::fmt;
 use std::path::{Component, Path};
 
 use serde::{Deserialize, Serialize};
-use types::Lsn;
+use types::{Lsn, Share};
 use uuid::Uuid;
 
+use crate::shares::{folder, split_folder};
 use crate::{ArchiveError, Identity, Inventory, Result, Timestamp, VolumeArchive, envelope};
 
 /// The size of a file's pieces. Each is one request, so a broken upload leaves nothing that a listing does not show.
@@ -21,16 +22,30 @@ pub struct SnapshotName {
     pub applied: Lsn,
     /// The end of a record, at or below `applied`. A restore needs the WAL after it.
     pub log_from: Lsn,
+    /// The pages that it has.
+    #[serde(default, skip_serializing_if = "Share::is_whole")]
+    pub share: Share,
     pub id: Uuid,
 }
 
 impl SnapshotName {
+    /// An upload that never ends, and needs all WAL. It is begun before the first snapshot of a share. Releases that do not know
+    /// shares see only this one, and so their retention deletes no WAL.
+    pub(crate) const FENCE: SnapshotName = SnapshotName {
+        applied: Lsn::MAX,
+        log_from: Lsn::INVALID,
+        share: Share::WHOLE,
+        id: Uuid::nil(),
+    };
+
     pub fn parse(text: &str) -> Option<SnapshotName> {
-        let mut fields = text.split('.');
+        let (share, rest) = split_folder(text)?;
+        let mut fields = rest.split('.');
         let mut lsn = || u64::from_str_radix(fields.next()?, 16).ok().map(Lsn);
         let name = SnapshotName {
             applied: lsn()?,
             log_from: lsn()?,
+            share,
             id: fields.next()?.parse().ok()?,
         };
         (name.to_string() == text && name.log_from <= name.applied).then_some(name)
@@ -47,6 +62,7 @@ impl SnapshotName {
 
 impl fmt::Display for SnapshotName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&folder(self.share))?;
         write!(f, "{:016X}.{:016X}.{}", self.applied.0, self.log_from.0, self.id)
     }
 }
@@ -82,12 +98,12 @@ pub struct ArchivedFile {
 }
 
 impl ArchivedFile {
-    /// Returns the name and the size of each piece.
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = (String, u64)> + use<> {
+    /// Returns the name and the size of each piece, in a snapshot of `share`.
+    pub(crate) fn pieces(&self, share: Share) -> impl Iterator<Item = (String, u64)> + use<> {
         let ArchivedFile { object, bytes, .. } = *self;
         (0..bytes.div_ceil(PIECE_BYTES)).map(move |number| {
             (
-                format!("files/{object}.{number:06}"),
+                format!("files/{}{object}.{number:06}", folder(share)),
                 PIECE_BYTES.min(bytes - number * PIECE_BYTES),
             )
         })
@@ -136,8 +152,8 @@ impl VolumeArchive {
     }
 
     /// Checks that all pieces of a file are listed with their sizes.
-    pub(crate) fn check_file(&self, inventory: &Inventory, file: &ArchivedFile) -> Result<()> {
-        for (name, bytes) in file.pieces() {
+    pub(crate) fn check_file(&self, inventory: &Inventory, share: Share, file: &ArchivedFile) -> Result<()> {
+        for (name, bytes) in file.pieces(share) {
             let object = inventory
                 .objects
                 .get(&name)
@@ -155,7 +171,7 @@ impl VolumeArchive {
         manifest
             .files
             .iter()
-            .try_for_each(|file| self.check_file(inventory, file))
+            .try_for_each(|file| self.check_file(inventory, manifest.name.share, file))
     }
 
     /// Returns the first of these snapshots that lacks nothing.

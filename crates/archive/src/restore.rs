@@ -1,4 +1,4 @@
-//! Chooses what a restore needs, and fetches a snapshot's files. Nothing here changes the archive.
+//! Finds the end of a restore, and fetches a snapshot's files. Nothing here changes the archive.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -7,8 +7,9 @@ use std::path::Path;
 
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use types::{Lsn, VolumeId};
+use types::{Lsn, ShareCount, VolumeId};
 
+use crate::choose::Chosen;
 use crate::{
     ArchiveError, ArchivedFile, Inventory, Manifest, Result, SnapshotName, Timestamp, VolumeArchive, blocking,
 };
@@ -28,7 +29,7 @@ pub enum Target {
     Time(Timestamp),
 }
 
-/// A restore for which the archive has everything.
+/// A restore for which the archive has everything, or one share's part of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestorePlan {
     pub snapshot: SnapshotName,
@@ -49,8 +50,8 @@ impl VolumeArchive {
         Ok(volumes.iter().any(|identity| identity.volume == volume))
     }
 
-    /// Chooses the newest whole snapshot before the target, and reads the WAL from there to the target. `progress` gets the
-    /// bytes that have been read, and the most that there will be.
+    /// Plans a volume without shares. It chooses the newest whole snapshot before the target, and reads the WAL from there to the
+    /// target. `progress` gets the bytes that have been read, and the most that there will be.
     ///
     /// # Errors
     /// The store fails, the target is outside of the archive, or something is missing or damaged.
@@ -68,6 +69,22 @@ impl VolumeArchive {
         horizon: Lsn,
         progress: &dyn Fn(u64, u64),
     ) -> Result<RestorePlan> {
+        let plans = self.plan_shares(target, horizon, Some(ShareCount::ONE), progress);
+        Ok(plans.await?[0])
+    }
+
+    /// Does the same for a volume with `count` shares: by default as many as the newest snapshots before the target have. Returns
+    /// a plan for each share, in the order of their indexes. All have the same end and time.
+    ///
+    /// # Errors
+    /// As for [`VolumeArchive::plan_restore`], or the snapshots are too narrow for `count`.
+    pub async fn plan_shares(
+        &self,
+        target: Target,
+        horizon: Lsn,
+        count: Option<ShareCount>,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Vec<RestorePlan>> {
         let target = match target {
             Target::Lsn(lsn) => {
                 Target::Lsn(wal::WalLayout::new(&self.identity.facts).end_of_records_below(lsn))
@@ -75,112 +92,86 @@ impl VolumeArchive {
             other => other,
         };
         let inventory = self.inventory().await?;
-        let manifest = self.choose_snapshot(&inventory, target).await?;
-        let mut plan = self
-            .plan_from(&inventory, &manifest, target, horizon, progress)
+        let mut chosen = self.choose_snapshots(&inventory, target, count).await?;
+        let (mut end, mut time) = self
+            .find_end(&inventory, &chosen, target, horizon, progress)
             .await?;
+        // The last commit before a time may be before a split, though that time is after it.
+        let least_count = match target {
+            Target::Time(wanted) => chosen.count_at(&inventory, wanted),
+            Target::Lsn(_) | Target::End => ShareCount::ONE,
+        };
         // A snapshot is dated by its last commit, so it may contain the beginning of a later DROP DATABASE.
-        while matches!(target, Target::Time(_)) && plan.end == plan.snapshot.applied {
-            let below = Target::Lsn(Lsn(plan.end.0.saturating_sub(1)));
-            let earlier = match self.choose_snapshot(&inventory, below).await {
+        while matches!(target, Target::Time(_)) && end == chosen.applied() {
+            let below = Target::Lsn(Lsn(end.0.saturating_sub(1)));
+            let earlier = match self.choose_snapshots(&inventory, below, count).await {
                 Ok(previous)
-                    if target.is_before(&previous) || inventory.reach(previous.name.log_from) < plan.end =>
+                    if previous.is_after(target)
+                        || inventory.reach(previous.oldest().name.log_from) < end =>
                 {
                     break;
                 }
                 Ok(previous) => {
-                    self.plan_from(&inventory, &previous, target, horizon, progress)
-                        .await
+                    let found = self.find_end(&inventory, &previous, target, horizon, progress);
+                    found.await.map(|found| (previous, found))
                 }
                 Err(error) => Err(error),
             };
             match earlier {
-                Ok(earlier) if earlier.end < plan.end => plan = earlier,
+                Ok((previous, found)) if found.0 < end => (chosen, (end, time)) = (previous, found),
                 Err(error) if error.is_temporary() => return Err(error),
                 _ => break,
             }
         }
-        Ok(plan)
+        chosen.count = chosen.count.max(least_count);
+        Ok(chosen.plans(end, time))
     }
 
-    async fn plan_from(
+    /// Reads the WAL that any of the snapshots needs. Returns the end and the time of a [`RestorePlan`].
+    async fn find_end(
         &self,
         inventory: &Inventory,
-        manifest: &Manifest,
+        chosen: &Chosen,
         target: Target,
         horizon: Lsn,
         progress: &dyn Fn(u64, u64),
-    ) -> Result<RestorePlan> {
-        let SnapshotName {
-            applied, log_from, ..
-        } = manifest.name;
+    ) -> Result<(Lsn, Timestamp)> {
+        let (oldest, applied) = (chosen.oldest().name, chosen.applied());
         let limit = match target {
             Target::End => inventory.end(),
             Target::Lsn(lsn) => lsn.min(inventory.end()),
-            Target::Time(_) => inventory.reach(log_from),
+            Target::Time(_) => inventory.reach(oldest.log_from).max(applied),
         };
-        inventory.check_wal(log_from..limit)?;
-        let mut plan = RestorePlan {
-            snapshot: manifest.name,
-            snapshot_bytes: manifest.bytes(),
-            end: applied,
-            time: manifest.time,
-        };
-        let (mut records, mut read) = (self.records(inventory, log_from..limit), applied);
+        inventory.check_wal(oldest.log_from..limit)?;
+        let (mut end, mut time) = (applied, chosen.time());
+        let (mut records, mut read) = (self.records(inventory, oldest.log_from..limit), applied);
         let mut last_checkpoint = None;
         while let Some(run) = records.next_run().await? {
             let checkpoints = run.iter().filter_map(|record| self.checkpoint_time(record));
             last_checkpoint = checkpoints.last().or(last_checkpoint);
             for record in run.iter().filter(|(_, end, _)| *end > applied) {
                 read = record.1;
-                let Some(time) = self.transaction_time(record) else {
+                let Some(ended) = self.transaction_time(record) else {
                     continue;
                 };
-                if matches!(target, Target::Time(wanted) if time > wanted) {
-                    return Ok(plan);
+                if matches!(target, Target::Time(wanted) if ended > wanted) {
+                    return Ok((end, time));
                 }
-                (plan.end, plan.time) = (read, plan.time.max(time));
+                (end, time) = (read, time.max(ended));
             }
-            progress(read.bytes_since(applied), limit.bytes_since(applied));
+            let at = run.places().last().map_or(read, |last| last.end);
+            progress(at.bytes_since(oldest.applied), limit.bytes_since(oldest.applied));
         }
-        let too_late = ArchiveError::TooLate {
-            time: plan.time,
-            lsn: read,
-        };
+        let too_late = ArchiveError::TooLate { time, lsn: read };
         match target {
             // What was acknowledged before a checkpoint began is before its record.
-            Target::Time(wanted)
-                if wanted == plan.time || Some(wanted) < last_checkpoint || read >= horizon =>
-            {
-                Ok(plan)
+            Target::Time(wanted) if wanted == time || Some(wanted) < last_checkpoint || read >= horizon => {
+                Ok((end, time))
             }
             Target::Time(_) => inventory.check_wal(limit..inventory.end()).and(Err(too_late)),
             Target::Lsn(lsn) if lsn > limit => Err(too_late),
-            Target::Lsn(_) | Target::End => Ok(RestorePlan { end: read, ..plan }),
+            Target::Lsn(_) | Target::End => Ok((read, time)),
         }
-    }
-
-    async fn choose_snapshot(&self, inventory: &Inventory, target: Target) -> Result<Manifest> {
-        let (mut damage, mut too_early) = (None, None);
-        for snapshot in inventory.snapshots().into_iter().rev() {
-            let problem = match self.manifest(snapshot).await {
-                Err(error) if error.is_temporary() => return Err(error),
-                Err(error) => error,
-                Ok(manifest) if target.is_before(&manifest) => {
-                    too_early = Some(ArchiveError::TooEarly {
-                        time: manifest.time,
-                        lsn: snapshot.applied,
-                    });
-                    continue;
-                }
-                Ok(manifest) => match self.check_snapshot(inventory, &manifest) {
-                    Ok(()) => return Ok(manifest),
-                    Err(error) => error,
-                },
-            };
-            damage.get_or_insert(problem);
-        }
-        Err(damage.or(too_early).unwrap_or(ArchiveError::NoSnapshot))
     }
 
     /// Durably fills `directory` with a snapshot's files. It keeps those that an earlier call for the same snapshot has
@@ -214,7 +205,7 @@ impl VolumeArchive {
         let unfinished = directory.with_extension("part");
         for file in wanted {
             let mut output = File::create(&unfinished)?;
-            let mut pieces = stream::iter(file.pieces())
+            let mut pieces = stream::iter(file.pieces(manifest.name.share))
                 .map(|(name, _)| async move { self.get(&name).await })
                 .buffered(PIECES_IN_FLIGHT);
             while let Some(piece) = pieces.next().await {
@@ -238,7 +229,7 @@ impl VolumeArchive {
 }
 
 impl Target {
-    fn is_before(self, manifest: &Manifest) -> bool {
+    pub(crate) fn is_before(self, manifest: &Manifest) -> bool {
         match self {
             Target::End => false,
             Target::Lsn(lsn) => lsn < manifest.name.applied,

@@ -1,15 +1,18 @@
 //! Deletes what no restore within the retention needs. `upload_snapshot` describes how this meets an upload.
+//!
+//! With shares, any deleter works for all of them. A snapshot or an upload gives way only to snapshots that have all its pages.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use types::Lsn;
+use types::{Lsn, Share};
 use uuid::Uuid;
 
 use crate::inventory::wal_name;
 use crate::manifest::CANCELED;
+use crate::shares::{are_covering, split_folder};
 use crate::{ArchiveError, Inventory, Result, SnapshotName, Timestamp, VolumeArchive, blocking};
 
 /// The retentions that can be configured.
@@ -41,7 +44,14 @@ impl VolumeArchive {
         // Only objects of this listing are deleted. Their manifests were created before them, and so before the next one.
         let inventory = self.inventory().await?;
         let complete = inventory.snapshots();
-        let Some(&newest) = complete.last() else {
+        // The share that has just been completed need not be the furthest in the log.
+        let newest = match inventory.has_shares() {
+            true => complete
+                .iter()
+                .max_by_key(|snapshot| inventory.completed_at(**snapshot)),
+            false => complete.last(),
+        };
+        let Some(&newest) = newest else {
             return Ok(());
         };
         check_clock(inventory.completed_at(newest), now)?;
@@ -50,7 +60,12 @@ impl VolumeArchive {
             self.delete(&snapshot.complete()).await?;
         }
         for snapshot in inventory.begun() {
-            if snapshot.applied <= newest.applied
+            // After the split of an idle volume, the halves are at the position of their parent.
+            let overtaking = complete.iter().copied().filter(|other| {
+                other.applied > snapshot.applied
+                    || (other.applied, other.share) == (snapshot.applied, snapshot.share)
+            });
+            if are_covering(overtaking, snapshot.share)
                 && !complete.contains(&snapshot)
                 && self.cancel(&inventory, snapshot).await?
             {
@@ -60,6 +75,8 @@ impl VolumeArchive {
         for snapshot in &removed {
             self.delete(&snapshot.begun()).await?;
         }
+        // The first upload of a share may need any WAL, and may begin after the next listing.
+        let has_all_shares = are_covering(complete.iter().copied(), Share::WHOLE);
         let later = self.list("snapshots").await?;
         let mut staying: BTreeSet<_> = [complete, inventory.begun(), later.snapshots(), later.begun()]
             .concat()
@@ -73,6 +90,7 @@ impl VolumeArchive {
             .iter()
             .map(|snapshot| snapshot.log_from)
             .min()
+            .filter(|_| has_all_shares)
             .unwrap_or_default();
         for name in self.unneeded(&inventory, &named, log_from) {
             self.delete(&name).await?;
@@ -80,7 +98,7 @@ impl VolumeArchive {
         Ok(())
     }
 
-    /// Returns the snapshots before the newest whole one that is older than the retention.
+    /// Returns the snapshots before the newest whole one that is older than the retention, if each of their shares has one.
     async fn outdated(
         &self,
         inventory: &Inventory,
@@ -92,12 +110,28 @@ impl VolumeArchive {
             .completed_at(newest)
             .min(self.manifest(newest).await?.time);
         let is_old = |snapshot: &SnapshotName| now.since(inventory.completed_at(*snapshot)) >= retention;
-        let mut old: Vec<_> = inventory.snapshots().into_iter().take_while(is_old).collect();
-        let needed = self
-            .first_whole(inventory, old.iter().rev().copied().collect())
-            .await?;
-        old.retain(|snapshot| needed.as_ref().is_some_and(|needed| *snapshot < needed.name));
-        Ok(old)
+        let mut needed = Vec::new();
+        for share in inventory.shares() {
+            let mut old: Vec<_> = inventory
+                .snapshots_of(share)
+                .into_iter()
+                .take_while(is_old)
+                .collect();
+            old.reverse();
+            needed.extend(
+                self.first_whole(inventory, old)
+                    .await?
+                    .map(|manifest| manifest.name),
+            );
+        }
+        let mut outdated = inventory.snapshots();
+        outdated.retain(|snapshot| {
+            are_covering(
+                needed.iter().copied().filter(|needed| needed > snapshot),
+                snapshot.share,
+            )
+        });
+        Ok(outdated)
     }
 
     /// Takes the name under which an upload would be completed, for good: its uploader may only be slow. Returns whether
@@ -131,7 +165,10 @@ impl VolumeArchive {
 
     /// Returns files that are not named, WAL that is too old or inside another object, and earlier verifications.
     fn unneeded(&self, inventory: &Inventory, named: &BTreeSet<Uuid>, log_from: Lsn) -> Vec<String> {
-        let uuid = |name: &str| name.split(['/', '.']).nth(1)?.parse::<Uuid>().ok();
+        let uuid = |name: &str| {
+            let (_, piece) = split_folder(name.strip_prefix("files/")?)?;
+            piece.split('.').next()?.parse::<Uuid>().ok()
+        };
         let files = inventory
             .below("files/")
             .filter(|(name, _)| uuid(name).is_some_and(|object| !named.contains(&object)));

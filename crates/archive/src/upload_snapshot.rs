@@ -12,15 +12,20 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use types::SegmentId;
+use types::{SegmentId, Share};
 use uuid::Uuid;
 use wal::WalSplitter;
 
 use crate::envelope::MAX_OVERHEAD_BYTES;
 use crate::inventory::wal_name;
+use crate::shares::are_covering;
 use crate::{
     ArchivedFile, DurableWal, Inventory, Manifest, Result, SnapshotName, Timestamp, VolumeArchive, blocking,
 };
+
+/// The content of [`SnapshotName::FENCE`].
+const FENCE_TEXT: &str =
+    "This volume has shares. Keep this object: it stops earlier releases from deleting WAL.";
 
 /// A snapshot on a node's disk. After a failure, its upload continues with the pieces that are missing.
 #[derive(Clone, Debug)]
@@ -45,7 +50,7 @@ enum Stage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Uploaded {
     Complete,
-    /// The archive has a newer snapshot, or no longer has what this one builds on.
+    /// The archive has newer snapshots of all its pages, or no longer has what this one builds on.
     Obsolete,
 }
 
@@ -130,6 +135,10 @@ impl VolumeArchive {
             shares_with,
             last_commit,
         };
+        if !name.share.is_whole() {
+            self.create(&SnapshotName::FENCE.begun(), FENCE_TEXT.into())
+                .await?;
+        }
         self.create(&name.begun(), self.stored_manifest(manifest)?)
             .await?;
         let mut inventory = self.inventory().await?;
@@ -137,17 +146,20 @@ impl VolumeArchive {
         if snapshots.contains(&name) {
             return Ok(Uploaded::Complete);
         }
-        // A deleter may be removing the WAL before a newer snapshot.
-        if snapshots
-            .last()
-            .is_some_and(|newest| newest.applied > name.applied)
+        // A deleter may be removing the WAL before the newer snapshots. It keeps all WAL for pages that have none.
+        let newer = snapshots
+            .iter()
+            .copied()
+            .filter(|other| other.applied > name.applied);
+        if are_covering(newer, name.share)
             || shares_with.is_some_and(|earlier| !snapshots.contains(&earlier))
             || !self.connect_wal(&mut inventory, name, wal).await?
         {
             return Ok(Uploaded::Obsolete);
         }
         for file in &manifest.files {
-            self.upload_file(&inventory, directory, file, sent_pieces).await?;
+            self.upload_file(&inventory, directory, name.share, file, sent_pieces)
+                .await?;
         }
         // Without a time from the server, the later of two clocks is safe if one of them is right.
         let begun = inventory
@@ -176,12 +188,16 @@ impl VolumeArchive {
         Ok(latest)
     }
 
-    /// Takes over the objects of the files that are in one of the last snapshots, and returns that snapshot. The very last
-    /// ones may be another member's.
+    /// Takes over the objects of the files that are in one of the last snapshots of the same share, and returns that
+    /// snapshot. The very last ones may be another member's.
     async fn share_files(&self, manifest: &mut Manifest) -> Result<Option<SnapshotName>> {
         const CANDIDATES: usize = 3;
-        let inventory = self.inventory().await?;
-        for earlier in inventory.snapshots().into_iter().rev().take(CANDIDATES) {
+        let (inventory, share) = (self.inventory().await?, manifest.name.share);
+        let newest_first = inventory.snapshots().into_iter().rev();
+        for earlier in newest_first
+            .filter(|earlier| earlier.share == share)
+            .take(CANDIDATES)
+        {
             let files = match self.manifest(earlier).await {
                 Ok(earlier) => earlier.files,
                 Err(error) if error.is_temporary() => return Err(error),
@@ -193,7 +209,7 @@ impl VolumeArchive {
             for file in &mut manifest.files {
                 if let Some(old) = by_path.get(file.path.as_str())
                     && (&old.origin, old.bytes) == (&file.origin, file.bytes)
-                    && self.check_file(&inventory, old).is_ok()
+                    && self.check_file(&inventory, share, old).is_ok()
                 {
                     file.object = old.object;
                     is_shared = true;
@@ -228,11 +244,12 @@ impl VolumeArchive {
         &self,
         inventory: &Inventory,
         directory: &Path,
+        share: Share,
         file: &ArchivedFile,
         sent: &mut u64,
     ) -> Result<()> {
         let mut offset = 0;
-        for (name, bytes) in file.pieces() {
+        for (name, bytes) in file.pieces(share) {
             if !inventory.objects.contains_key(&name) {
                 let _permit = self.archive.upload_permit(bytes).await;
                 let mut content = vec![0; bytes as usize + MAX_OVERHEAD_BYTES];

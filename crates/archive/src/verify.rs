@@ -17,7 +17,7 @@ pub struct Verification {
     pub snapshots: usize,
     pub file_bytes: u64,
     pub wal_bytes: u64,
-    /// A message for each gap, and for each object that is missing or damaged.
+    /// A message for each gap, each share without a snapshot, and for each object that is missing or damaged.
     pub problems: BTreeSet<String>,
 }
 
@@ -79,6 +79,13 @@ impl VolumeArchive {
                 .into_iter()
                 .map(|gap| ArchiveError::Gap(gap).to_string()),
         );
+        for share in inventory.shares() {
+            if inventory.snapshots_of(share).is_empty() {
+                found
+                    .problems
+                    .insert(ArchiveError::NoSnapshotOf(share).to_string());
+            }
+        }
         found.note(self.archive.read_claim(self.identity.volume).await)?;
         for name in ValueName::ALL {
             found.note(self.value(name).await)?;
@@ -92,7 +99,7 @@ impl VolumeArchive {
                 .files
                 .iter()
                 .filter(|file| seen.insert(file.object))
-                .flat_map(|file| file.pieces())
+                .flat_map(|file| file.pieces(snapshot.share))
             {
                 found.note(self.get(&name).await)?;
                 found.file_bytes += bytes;

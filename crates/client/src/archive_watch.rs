@@ -20,7 +20,7 @@ impl ArchiveWatch {
         membership: &Membership,
         transport: &Transport,
     ) -> Option<ArchiveReport> {
-        let addresses = || membership.members.iter().map(|member| &member.address);
+        let addresses = || membership.all_members().map(|member| &member.address);
         if !self.nodes.iter().map(|node| &node.address).eq(addresses()) {
             self.nodes = addresses()
                 .filter_map(|address| NodeClient::new(address, transport).ok())
@@ -44,15 +44,22 @@ impl ArchiveWatch {
             .filter_map(|status| Some((&status.node, status.archive.as_ref()?)))
             .collect();
         // A member that has failed knows the reason. The others only know that the archive is late.
-        reports.sort_by_key(|(_, report)| report.can_upload);
+        reports.sort_by_key(|(_, report)| (report.snapshot_share.is_some(), report.can_upload));
         let problem = reports
             .iter()
             .find_map(|(node, report)| Some(format!("node {node}: {}", report.problem.as_ref()?)));
-        let (_, newest) = reports
-            .into_iter()
-            .max_by_key(|(_, report)| (report.revision, report.lag))?;
+        let reports = reports.iter().map(|(_, report)| *report);
+        let newest = reports
+            .clone()
+            .max_by_key(|report| (report.revision, report.lag))?;
+        let listed = reports
+            .clone()
+            .max_by_key(|report| (&report.listing, report.revision, report.lag))?;
         Some(ArchiveReport {
             problem,
+            summary: listed.summary.with_wal_of(&newest.summary),
+            listing: listed.listing.clone(),
+            overdue_share: reports.clone().find_map(|report| report.overdue_share),
             ..newest.clone()
         })
     }

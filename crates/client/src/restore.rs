@@ -1,4 +1,4 @@
-//! Has six nodes restore a volume from their archive. Every step may be repeated, and continues where it broke off.
+//! Has nodes restore a volume from their archive. Every step may be repeated, and continues where it broke off.
 
 use std::cell::Cell;
 
@@ -6,7 +6,7 @@ use futures::future::join_all;
 use proto::convert::{RestoreRequest, RestoreStep, uuid_from_wire};
 use proto::v1;
 use proto::v1::restore_reply::Reply;
-use quorum::write_quorum;
+use quorum::shares::is_enough_for_new_volume;
 use token::TokenFile;
 use types::{Membership, NodeName, SegmentId, SegmentMember};
 
@@ -24,13 +24,28 @@ pub struct Restore {
     pub request: RestoreRequest,
 }
 
+/// The part of an archive that the holders of a share fetch.
+pub struct ShareSource {
+    pub snapshot: String,
+    /// The size of the snapshot and of the WAL that it needs.
+    pub bytes: u64,
+}
+
 /// Too many nodes have failed. The message has the reason of one of them.
 #[derive(Debug, thiserror::Error)]
-#[error("{failed} of the six nodes have failed; {node} {error}")]
+#[error("{failed} of the {} nodes have failed; {node} {error}", in_words(*.nodes))]
 pub struct RestoreError {
     failed: usize,
+    nodes: usize,
     node: NodeName,
     pub error: CallError,
+}
+
+fn in_words(count: usize) -> String {
+    match count {
+        6 => "six".to_owned(),
+        _ => count.to_string(),
+    }
 }
 
 impl Restore {
@@ -44,37 +59,43 @@ impl Restore {
         members: &[SegmentMember],
         progress: &dyn Fn(u64),
     ) -> Result<Membership, RestoreError> {
-        let segments = self.on_all(members, RestoreStep::Fetch, progress).await?;
-        let members = members
-            .iter()
-            .zip(segments)
-            .map(|(member, segment)| SegmentMember {
-                segment: segment.unwrap_or(member.segment),
-                ..member.clone()
-            });
-        Ok(Membership::first(members.collect()))
+        self.fetch_shares(&Membership::first(members.to_vec()), &[], progress)
+            .await
+    }
+
+    /// Does the same for the members of `placed`. `sources` has an entry for each share, by its index. A member without one
+    /// takes the request's snapshot. `progress` counts up to the size of the largest source.
+    ///
+    /// # Errors
+    /// Fewer than a write quorum have succeeded, or the holders of a share in fewer than two zones.
+    pub async fn fetch_shares(
+        &self,
+        placed: &Membership,
+        sources: &[ShareSource],
+        progress: &dyn Fn(u64),
+    ) -> Result<Membership, RestoreError> {
+        let segments = self.on_all(placed, RestoreStep::Fetch, sources, progress).await?;
+        let mut membership = placed.clone();
+        for (member, segment) in membership.all_members_mut().zip(segments) {
+            member.segment = segment.unwrap_or(member.segment);
+        }
+        Ok(membership)
     }
 
     /// Creates the segments, and waits until they serve pages. Returns the nodes that have failed. A repeated call must
     /// have the same membership. `progress` gets the bytes of log that the slowest node has indexed.
     ///
     /// # Errors
-    /// Fewer than a write quorum have succeeded.
+    /// As for [`Restore::fetch_shares`].
     pub async fn complete(
         &self,
         membership: &Membership,
         progress: &dyn Fn(u64),
     ) -> Result<Vec<NodeName>, RestoreError> {
-        let segments = self
-            .on_all(
-                &membership.members,
-                RestoreStep::Complete(membership.clone()),
-                progress,
-            )
-            .await?;
+        let step = RestoreStep::Complete(membership.clone());
+        let segments = self.on_all(membership, step, &[], progress).await?;
         let failed = membership
-            .members
-            .iter()
+            .all_members()
             .zip(segments)
             .filter(|(_, segment)| segment.is_none());
         Ok(failed.map(|(member, _)| member.node.clone()).collect())
@@ -82,27 +103,39 @@ impl Restore {
 
     /// Removes what was fetched and has not become a segment. A node that does not answer does that after a day.
     pub async fn discard(&self, members: &[SegmentMember]) {
-        drop(self.on_all(members, RestoreStep::Discard, &|_| {}).await);
+        let all = Membership::first(members.to_vec());
+        drop(self.on_all(&all, RestoreStep::Discard, &[], &|_| {}).await);
     }
 
     async fn on_all(
         &self,
-        members: &[SegmentMember],
+        membership: &Membership,
         step: RestoreStep,
+        sources: &[ShareSource],
         progress: &dyn Fn(u64),
     ) -> Result<Vec<Option<SegmentId>>, RestoreError> {
+        let members = Vec::from_iter(membership.all_members());
         let (done, step) = (&vec![Cell::new(0); members.len()], &step);
+        let most_bytes = sources.iter().map(|source| source.bytes).max().unwrap_or(0);
         let calls = members.iter().zip(done).map(|(member, own)| async move {
-            let report = |bytes| {
-                own.set(bytes);
-                progress(done.iter().map(Cell::get).fold(bytes, u64::min));
+            let source = sources.get(member.share.index() as usize);
+            let report = |bytes: u64| {
+                own.set(bytes.saturating_add(source.map_or(0, |source| most_bytes - source.bytes)));
+                progress(done.iter().map(Cell::get).fold(own.get(), u64::min));
+            };
+            let request = RestoreRequest {
+                step: step.clone(),
+                snapshot: source
+                    .map_or(&self.request.snapshot, |source| &source.snapshot)
+                    .clone(),
+                ..self.request.clone()
             };
             // A segment there would keep the wrong name and zone.
             let outcome = match member.is_unnamed() {
                 true => Err(CallError::Unreachable(
                     "it was down when the restore began".to_owned(),
                 )),
-                false => self.call(&member.address, step.clone(), &report).await,
+                false => self.call(&member.address, request, &report).await,
             };
             own.set(u64::MAX);
             outcome
@@ -114,20 +147,22 @@ impl Restore {
                 .zip(&outcomes)
                 .filter_map(|(member, outcome)| Some((member, outcome.as_ref().err()?)))
         };
-        let failed = failures().count();
+        let is_enough_without = |counts: &dyn Fn(&CallError) -> bool| {
+            is_enough_for_new_volume(membership, |segment| {
+                !failures().any(|(member, error)| member.segment == segment && counts(error))
+            })
+        };
         // Nodes that are down do not explain a failure that the others' refusals would cause alone.
-        let refusals = failures().filter(|(_, error)| !error.may_succeed_later()).count();
-        let is_refused = members.len() - refusals < write_quorum(members.len());
+        let is_refused = !is_enough_without(&|error| !error.may_succeed_later());
         match failures()
             .min_by_key(|(member, error)| (member.is_unnamed(), error.may_succeed_later() == is_refused))
         {
-            Some((member, error)) if members.len() - failed < write_quorum(members.len()) => {
-                Err(RestoreError {
-                    failed,
-                    node: member.node.clone(),
-                    error: error.clone(),
-                })
-            }
+            Some((member, error)) if !is_enough_without(&|_| true) => Err(RestoreError {
+                failed: failures().count(),
+                nodes: members.len(),
+                node: member.node.clone(),
+                error: error.clone(),
+            }),
             _ => Ok(outcomes
                 .iter()
                 .map(|outcome| outcome.as_ref().ok().copied())
@@ -139,7 +174,7 @@ impl Restore {
     async fn call(
         &self,
         address: &str,
-        step: RestoreStep,
+        request: RestoreRequest,
         progress: &dyn Fn(u64),
     ) -> Result<SegmentId, CallError> {
         let node = NodeClient::new(address, &self.transport)
@@ -154,11 +189,7 @@ impl Restore {
         let token = token.map_err(|error| CallError::NotAllowed(error.to_string()))?;
         let request = v1::RestoreRequest {
             original_token: token.as_deref().map(str::to_owned),
-            ..RestoreRequest {
-                step,
-                ..self.request.clone()
-            }
-            .into()
+            ..request.into()
         };
         let mut replies = within(
             self.transport.timeouts.stall,

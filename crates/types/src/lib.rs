@@ -17,7 +17,7 @@ mod share;
 mod volume_name;
 mod wal_file;
 
-pub use archive::{ArchiveReport, ArchiveSummary};
+pub use archive::{ArchiveReport, ArchiveSummary, ArchivedShare, ArchivedSnapshot, ShareListing};
 pub use cluster::{Base, ClusterFacts, VolumeControl, is_wal_segment_size};
 pub use content::ContentItem;
 pub use epoch::{Epoch, History, HistoryEntry, HistoryError, HistoryRest};

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use types::{ArchiveReport, ArchiveSummary, Lsn, Membership, VolumeId, VolumeName};
+use types::{
+    ArchiveReport, ArchiveSummary, ArchivedShare, ArchivedSnapshot, Lsn, Membership, Share, ShareListing,
+    VolumeId, VolumeName,
+};
 
 use super::{WireError, uuid_from_wire, uuid_to_wire};
 use crate::v1;
@@ -79,6 +82,36 @@ impl From<RestoreRequest> for v1::RestoreRequest {
     }
 }
 
+/// Returns `None` for a share that this release does not know.
+fn share_from_wire(wire: v1::ArchivedShare) -> Option<ArchivedShare> {
+    let snapshot = wire.snapshot.and_then(|snapshot| {
+        Some(ArchivedSnapshot {
+            share: Share::from_number(snapshot.share)?,
+            lsn: Lsn(snapshot.lsn),
+            at_us: snapshot.at_us,
+            reaches_end: snapshot.reaches_end,
+        })
+    });
+    Some(ArchivedShare {
+        share: Share::from_number(wire.share)?,
+        oldest_restore_time_us: wire.oldest_restore_time_us,
+        snapshot,
+    })
+}
+
+fn share_to_wire(share: ArchivedShare) -> v1::ArchivedShare {
+    v1::ArchivedShare {
+        share: share.share.number().into(),
+        oldest_restore_time_us: share.oldest_restore_time_us,
+        snapshot: share.snapshot.map(|snapshot| v1::archived_share::Snapshot {
+            share: snapshot.share.number().into(),
+            lsn: snapshot.lsn.0,
+            at_us: snapshot.at_us,
+            reaches_end: snapshot.reaches_end,
+        }),
+    }
+}
+
 impl From<v1::ArchiveReport> for ArchiveReport {
     fn from(wire: v1::ArchiveReport) -> ArchiveReport {
         ArchiveReport {
@@ -88,6 +121,12 @@ impl From<v1::ArchiveReport> for ArchiveReport {
             continues_archive: wire.continues_archive,
             problem: wire.problem,
             is_overdue: wire.is_overdue,
+            listing: ShareListing {
+                revision: wire.listing_revision,
+                shares: wire.shares.into_iter().filter_map(share_from_wire).collect(),
+            },
+            snapshot_share: wire.snapshot_share.and_then(Share::from_number),
+            overdue_share: wire.overdue_share.and_then(Share::from_number),
             lag: Duration::from_millis(wire.lag_ms),
             summary: ArchiveSummary {
                 archived_lsn: Lsn(wire.archived_lsn),
@@ -124,6 +163,10 @@ impl From<ArchiveReport> for v1::ArchiveReport {
             gaps: summary.gaps,
             archive_id: summary.archive_id.map(uuid_to_wire).unwrap_or_default(),
             is_overdue: report.is_overdue,
+            listing_revision: report.listing.revision,
+            shares: report.listing.shares.into_iter().map(share_to_wire).collect(),
+            snapshot_share: report.snapshot_share.map(|share| share.number().into()),
+            overdue_share: report.overdue_share.map(|share| share.number().into()),
         }
     }
 }

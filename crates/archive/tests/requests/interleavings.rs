@@ -1,6 +1,7 @@
 //! Clients run in every order of their requests. Every state on the way is checked, so each client may also stop anywhere.
 
 use std::collections::{BTreeSet, HashSet};
+use std::fmt::Debug;
 use std::task::{Context, Poll, Waker};
 
 use archive::{LocalSnapshot, Target, VolumeArchive};
@@ -12,9 +13,9 @@ use crate::store::hash;
 use crate::world::{IDENTITY, SEGMENT_BYTES, WEEK, World, day};
 
 /// Starts a client, which ends with a word for its outcome.
-type Actor<'a> = Box<dyn Fn(VolumeArchive) -> LocalBoxFuture<'a, String> + 'a>;
+pub type Actor<'a> = Box<dyn Fn(VolumeArchive) -> LocalBoxFuture<'a, String> + 'a>;
 
-fn uploader<'a>(world: &'a World, snapshot: &'a LocalSnapshot) -> Actor<'a> {
+pub fn uploader<'a>(world: &'a World, snapshot: &'a LocalSnapshot) -> Actor<'a> {
     Box::new(move |archive| {
         async move {
             format!(
@@ -29,7 +30,7 @@ fn uploader<'a>(world: &'a World, snapshot: &'a LocalSnapshot) -> Actor<'a> {
     })
 }
 
-fn deleter(world: &World) -> Actor<'_> {
+pub fn deleter(world: &World) -> Actor<'_> {
     Box::new(move |archive| {
         async move {
             archive.expire(WEEK, world.now).await.unwrap();
@@ -39,8 +40,20 @@ fn deleter(world: &World) -> Actor<'_> {
     })
 }
 
-/// Returns the outcomes of the first actor. Orders that lead to the same objects and the same answers are followed once.
 fn explore(title: &str, world: &World, actors: &[Actor<'_>]) -> Vec<String> {
+    explore_with(title, world, actors, &|story| {
+        world.check_whole(story);
+        world.plan(Target::Time(day(13))).unwrap();
+    })
+}
+
+/// Returns the outcomes of the first actor. Orders that lead to the same objects and the same answers are followed once.
+pub fn explore_with(
+    title: &str,
+    world: &World,
+    actors: &[Actor<'_>],
+    check: &dyn Fn(&dyn Debug),
+) -> Vec<String> {
     let (before, mut context) = (world.objects(), Context::from_waker(Waker::noop()));
     let (mut seen, mut checked, mut outcomes) = (HashSet::new(), HashSet::new(), BTreeSet::new());
     // The first step of each actor only leads to its first request.
@@ -65,8 +78,7 @@ fn explore(title: &str, world: &World, actors: &[Actor<'_>]) -> Vec<String> {
             .collect();
         let objects = hash(&world.objects());
         if checked.insert(objects) {
-            world.check_whole(&(&schedule, &requests));
-            world.plan(Target::Time(day(13))).unwrap();
+            check(&(&schedule, &requests));
         }
         if seen.insert((objects, hash(&requests))) {
             schedules.extend(

@@ -6,5 +6,6 @@ mod deletion;
 mod failures;
 mod identity;
 mod interleavings;
+mod shares;
 mod store;
 mod world;

@@ -13,7 +13,7 @@ use archive::{
 };
 use futures::executor::block_on;
 use tempfile::TempDir;
-use types::{Base, ClusterFacts, Lsn, PgMajor, SegmentId, VolumeId};
+use types::{Base, ClusterFacts, Lsn, PgMajor, SegmentId, Share, ShareCount, VolumeId};
 use uuid::Uuid;
 use wal::{WalBuilder, WalLayout};
 
@@ -150,9 +150,14 @@ impl World {
 
     /// Returns a member's snapshot at the end of the log. Files that do not exist yet are created.
     pub fn snapshot(&mut self, member: u128, paths: &[&str]) -> LocalSnapshot {
+        self.snapshot_of(Share::WHOLE, member, paths)
+    }
+
+    pub fn snapshot_of(&mut self, share: Share, member: u128, paths: &[&str]) -> LocalSnapshot {
         let name = SnapshotName {
             applied: self.range().end,
             log_from: self.previous_end,
+            share,
             id: Uuid::new_v4(),
         };
         let paths: Vec<String> = paths.iter().map(ToString::to_string).collect();
@@ -238,10 +243,20 @@ impl World {
     /// Makes the requests of the tool and of a node. If they succeed, files and WAL must be the volume's, byte for byte.
     pub async fn restore(&self, archive: &Archive, target: Target, scratch: &Path) -> Result<RestorePlan> {
         let archive = archive.open(IDENTITY.volume).await?;
-        let (plan, directory) = (
-            archive.plan_restore(target, &|_, _| {}).await?,
-            scratch.join("files"),
-        );
+        let plan = archive.plan_restore(target, &|_, _| {}).await?;
+        self.fetch(&archive, plan, scratch).await
+    }
+
+    /// Does the same for each share.
+    pub fn restore_shares(&self, target: Target, count: Option<ShareCount>) -> Result<Vec<RestorePlan>> {
+        let archive = self.open();
+        let plans = block_on(archive.plan_shares(target, Lsn::MAX, count, &|_, _| {}))?;
+        let fetch = |plan| block_on(self.fetch(&archive, plan, TempDir::new()?.path()));
+        plans.into_iter().map(fetch).collect()
+    }
+
+    async fn fetch(&self, archive: &VolumeArchive, plan: RestorePlan, scratch: &Path) -> Result<RestorePlan> {
+        let directory = scratch.join("files");
         archive
             .fetch_files(&archive.manifest(plan.snapshot).await?, &directory, &|_| {})
             .await?;

@@ -3,6 +3,7 @@
 //! * `turn`: whose turn it is. It only saves work: two members that upload at the same time do no harm
 //! * `watch`: the lag, the exchange of reports with the peers, and the file that remembers them
 //! * `wal`, `snapshots`: the uploads, which do not wait for each other
+//! * `shares`: with shares, a voter uploads the WAL, and the holders of each share have a turn of their own for its snapshots
 //! * `values`: configuration and statistics, which go with the WAL
 //! * `access`: whether this member sees the same archive
 //!
@@ -11,12 +12,14 @@
 
 mod access;
 mod options;
+mod shares;
 mod snapshots;
 mod turn;
 mod values;
 mod wal;
 mod watch;
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
@@ -28,7 +31,7 @@ use std::time::{Duration, Instant};
 use archive::{Archive, ArchiveError, Identity, VolumeArchive};
 use futures::FutureExt;
 use parking_lot::Mutex;
-use types::{ArchiveReport, ArchiveSummary, Lsn, VolumeName};
+use types::{ArchiveReport, ArchiveSummary, Lsn, ShareListing, VolumeName};
 
 pub use options::ArchiveOptions;
 
@@ -66,7 +69,10 @@ pub struct Archiver {
 struct State {
     summary: ArchiveSummary,
     revision: u64,
-    saved_revision: u64,
+    listing: ShareListing,
+    /// The revisions of summary and listing in the file.
+    saved_revisions: (u64, u64),
+    shares: shares::ShareState,
     /// Durable positions that are not archived, and when they were first seen. Oldest first.
     waiting: VecDeque<(Lsn, Instant)>,
     turn_since: Option<Instant>,
@@ -90,6 +96,30 @@ impl State {
         self.waiting
             .front()
             .map_or(Duration::ZERO, |(_, since)| since.elapsed())
+    }
+
+    fn is_saved(&self) -> bool {
+        self.saved_revisions == (self.revision, self.listing.revision)
+    }
+
+    /// Adopts the end of the WAL from a peer with a higher revision, and the rest from one with a higher listing.
+    fn learn(&mut self, peer: &ArchiveReport) {
+        let rank =
+            |revision, summary: &ArchiveSummary| (revision, summary.archived_lsn, summary.snapshot_lsn);
+        let (newest, revision) = match rank(peer.revision, &peer.summary) > rank(self.revision, &self.summary)
+        {
+            true => (peer.summary, peer.revision),
+            false => (self.summary, self.revision),
+        };
+        let listed = match peer.listing.cmp(&self.listing) {
+            Ordering::Less => self.summary,
+            Ordering::Equal => newest,
+            Ordering::Greater => {
+                self.listing.clone_from(&peer.listing);
+                peer.summary
+            }
+        };
+        self.set_summary(listed.with_wal_of(&newest), revision);
     }
 
     fn set_summary(&mut self, summary: ArchiveSummary, revision: u64) {
@@ -119,14 +149,18 @@ impl Archiver {
             .ok()
             .and_then(|json| serde_json::from_slice::<ArchiveReport>(&json).ok());
         let ArchiveReport {
-            summary, revision, ..
+            summary,
+            revision,
+            listing,
+            ..
         } = saved
             .filter(|report| report.url == settings.archive.url)
             .unwrap_or_default();
         let state = Mutex::new(State {
             summary,
             revision,
-            saved_revision: revision,
+            saved_revisions: (revision, listing.revision),
+            listing,
             ..State::default()
         });
         Some(Archiver {
@@ -146,7 +180,8 @@ impl Archiver {
                 || state.summary.snapshot_lsn.is_none()
                 || state.is_uploading_snapshot
                 || state.access_failure.is_some()
-                || state.saved_revision != state.revision)
+                || state.shares.due.is_some()
+                || !state.is_saved())
     }
 }
 
@@ -178,6 +213,7 @@ impl Member {
             segment.archive.publish(ArchiveReport {
                 problem: Some(problem),
                 can_upload: false,
+                snapshot_share: None,
                 ..report
             });
         }
@@ -216,8 +252,10 @@ impl Member {
             .archive
             .resume(&self.identity()?, &before)
             .await?;
-        let mut listed = archive.summarize(&archive.inventory().await?).await?;
-        self.publish(|summary| {
+        let listing_revision = self.archiver.state.lock().listing.revision;
+        let (mut listed, shares) = archive.summarize_shares(&archive.inventory().await?).await?;
+        let has_shares = listing_revision > 0 || shares.len() > 1 || self.has_shares();
+        self.publish_with_listing(|summary, listing| {
             // A peer has reported another archive meanwhile.
             if summary.archive_id != before.archive_id && !archive.may_be(summary) {
                 return;
@@ -229,6 +267,10 @@ impl Member {
                 (listed.archived_lsn, listed.archived_at_us) = (summary.archived_lsn, summary.archived_at_us);
             }
             *summary = listed;
+            if has_shares {
+                let revision = listing.revision.saturating_add(1);
+                *listing = ShareListing { revision, shares };
+            }
         });
         if !archive.may_be(&self.summary()) {
             return Err(ArchiveError::OtherArchive(archive.url().to_owned()));
@@ -238,9 +280,13 @@ impl Member {
 
     /// Changes the summary, and makes it the newest one.
     fn publish(&self, change: impl FnOnce(&mut ArchiveSummary)) {
+        self.publish_with_listing(|summary, _| change(summary));
+    }
+
+    fn publish_with_listing(&self, change: impl FnOnce(&mut ArchiveSummary, &mut ShareListing)) {
         let mut state = self.archiver.state.lock();
         let (mut summary, revision) = (state.summary, state.revision.saturating_add(1));
-        change(&mut summary);
+        change(&mut summary, &mut state.listing);
         state.set_summary(summary, revision);
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use archive::{ArchiveError, LocalSnapshot, SnapshotName, Timestamp, Uploaded, VolumeArchive};
 use tokio::task::block_in_place;
+use types::Lsn;
 use uuid::Uuid;
 
 use super::{INTERVAL, Member};
@@ -13,7 +14,7 @@ use crate::derived::remove_directory;
 use crate::log::DiskPressure;
 
 /// How long a member has the turn before it uploads a snapshot that can wait. Its first one consists of all its files.
-const TURN_PATIENCE: Duration = Duration::from_mins(10);
+pub(super) const TURN_PATIENCE: Duration = Duration::from_mins(10);
 /// How often to list an archive that grows. That shows verifications, and objects that have been lost.
 const LISTING_INTERVAL: Duration = Duration::from_hours(1);
 /// The least log that is a reason for a snapshot before its time.
@@ -61,6 +62,9 @@ impl Member {
     }
 
     fn is_snapshot_due(&self) -> bool {
+        if self.has_shares() {
+            return self.is_share_due();
+        }
         let (period, applied) = (self.archiver.settings.snapshot_period, self.derived.applied_lsn());
         let state = self.archiver.state.lock();
         let Some(turn_since) = state
@@ -69,7 +73,7 @@ impl Member {
         else {
             return false;
         };
-        let summary = state.summary;
+        let (summary, age) = (state.summary, state.snapshot_age(state.summary.snapshot_at_us));
         drop(state);
         let Some(last) = summary.snapshot_lsn else {
             // The WAL task decides whether to leave a gap.
@@ -87,13 +91,13 @@ impl Member {
         {
             return false;
         }
-        // Both times are the store's, and neither moves while the volume is idle. That clock may have been set back.
-        let [snapshot_at, archived_at] =
-            [summary.snapshot_at_us, summary.archived_at_us].map(|time| Timestamp(time.unwrap_or(0)));
-        let log_bytes = applied.bytes_since(last);
-        archived_at.since(snapshot_at).max(snapshot_at.since(archived_at)) >= period
-            || (log_bytes >= MIN_LOG_BYTES
-                && log_bytes >= block_in_place(|| self.derived.stats()).store_bytes)
+        age >= period || self.has_long_log_since(last)
+    }
+
+    /// Whether a restore would replay more log than a new snapshot has bytes.
+    pub(super) fn has_long_log_since(&self, snapshot: Lsn) -> bool {
+        let log_bytes = self.derived.applied_lsn().bytes_since(snapshot);
+        log_bytes >= MIN_LOG_BYTES && log_bytes >= block_in_place(|| self.derived.stats()).store_bytes
     }
 
     /// Lists the archive, and uploads a snapshot if one is due after that.
@@ -110,6 +114,7 @@ impl Member {
         block_in_place(|| drop(links));
         let is_complete = uploaded? == Uploaded::Complete;
         let expired = if is_complete {
+            self.archiver.state.lock().shares.due = None;
             self.expire(&archive).await
         } else {
             Ok(())
@@ -139,8 +144,13 @@ impl Member {
         let name = SnapshotName {
             applied: snapshot.applied,
             log_from: snapshot.log_from,
+            share: snapshot.base.share,
             id: listing.id,
         };
+        // A round may have ended since the snapshot was found due.
+        if self.has_shares() && !self.has_wal_for(name.applied) {
+            return Ok(Uploaded::Obsolete);
+        }
         let paths = listing.files.into_iter().map(|file| file.path).collect();
         let mut local =
             block_in_place(|| LocalSnapshot::new(&links.0, paths, self.segment.id(), name, listing.format))?;

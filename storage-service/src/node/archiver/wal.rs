@@ -130,11 +130,10 @@ impl Member {
             && self.archived_lsn().is_valid()
             && self.archived_lsn() < self.range().start
         {
-            let peers = self.segment.archive.of_peers(&self.archiver.settings.archive.url);
-            let members = self
-                .segment
-                .membership()
-                .map_or(0, |membership| membership.members.len());
+            let mut peers = self.segment.archive.of_peers(&self.archiver.settings.archive.url);
+            let membership = self.segment.membership();
+            peers.retain(|peer, _| !membership.as_ref().is_some_and(|all| all.is_page_member(*peer)));
+            let members = membership.map_or(0, |membership| membership.members.len());
             if peers.len() + 1 >= members && peers.values().all(|peer| !peer.continues_archive) {
                 return;
             }

@@ -6,6 +6,7 @@ use quorum::segment::SegmentState;
 use tokio::task::block_in_place;
 use types::ArchiveReport;
 
+use super::shares::ShareState;
 use super::{DRILL_FILE, INTERVAL, Member, REPORT_FILE, State, durable_end, turn};
 use crate::disk::{Disk, RealDisk};
 use crate::segment::REPORT_LIFE;
@@ -43,7 +44,7 @@ impl Member {
             let report = self.update_report(fit_since);
             // A new archive must be known after a restart without its mount.
             if (saved_at.elapsed() >= SAVE_INTERVAL || saved_id != report.summary.archive_id)
-                && self.archiver.state.lock().saved_revision != report.revision
+                && !self.archiver.state.lock().is_saved()
             {
                 (saved_at, saved_id) = (Instant::now(), report.summary.archive_id);
                 match block_in_place(|| {
@@ -52,7 +53,10 @@ impl Member {
                         &serde_json::to_vec(&report)?,
                     )
                 }) {
-                    Ok(()) => self.archiver.state.lock().saved_revision = report.revision,
+                    Ok(()) => {
+                        self.archiver.state.lock().saved_revisions =
+                            (report.revision, report.listing.revision)
+                    }
                     Err(error) => tracing::debug!(%error, "could not save the report on the archive"),
                 }
             }
@@ -81,16 +85,15 @@ impl Member {
             durable_end(segment),
             segment.log().begin(),
         );
-        let order = segment.membership().as_ref().map(turn::order).unwrap_or_default();
+        let membership = segment.membership();
+        let order = membership.as_ref().map(turn::order).unwrap_or_default();
+        let shared = membership.filter(types::Membership::has_shares);
+        let is_page_member = shared
+            .as_ref()
+            .is_some_and(|all| all.is_page_member(segment.id()));
+        let store = fit_since.and(shared.as_ref()).and_then(|_| self.derived.share());
         let mut state = self.archiver.state.lock();
-        for peer in peers.values() {
-            let rank = |revision, summary: &types::ArchiveSummary| {
-                (revision, summary.archived_lsn, summary.snapshot_lsn)
-            };
-            if rank(peer.revision, &peer.summary) > rank(state.revision, &state.summary) {
-                state.set_summary(peer.summary, peer.revision);
-            }
-        }
+        peers.values().for_each(|peer| state.learn(peer));
         let archived = state.summary.archived_lsn;
         if state.waiting.back().map_or(archived, |(lsn, _)| *lsn) < durable {
             let merged = if state.waiting.len() >= MAX_WAITING {
@@ -102,19 +105,26 @@ impl Member {
                 .waiting
                 .push_back((durable, merged.map_or_else(Instant::now, |(_, since)| since)));
         }
-        let continues_archive = log_begin <= archived || !archived.is_valid();
+        let continues_archive = !is_page_member && (log_begin <= archived || !archived.is_valid());
         // The earlier members need a moment to be heard from. Even the first one must learn whether an archive has been begun.
         let is_first = order.first() == Some(&segment.id()) && (state.revision > 0 || !peers.is_empty());
         let knows_peers = fit_since.is_some_and(|since| since.elapsed() >= REPORT_LIFE || is_first);
         if knows_peers && turn::is_turn_of(segment.id(), continues_archive, &order, &peers) {
             state.turn_since.get_or_insert_with(Instant::now);
         } else {
-            (
-                state.turn_since,
-                state.wal_failure,
-                state.snapshot_failure,
-                state.wrong_clock,
-            ) = (None, None, None, None);
+            (state.turn_since, state.wal_failure, state.wrong_clock) = (None, None, None);
+        }
+        match &shared {
+            Some(membership) => {
+                let has_heard_peers = fit_since.is_some_and(|since| since.elapsed() >= REPORT_LIFE);
+                self.take_share_turn(&mut state, membership, store.filter(|_| has_heard_peers), &peers);
+            }
+            None => {
+                state.shares = ShareState::default();
+                if state.turn_since.is_none() {
+                    state.snapshot_failure = None;
+                }
+            }
         }
         let is_stalled = state.busy_since.is_some_and(|since| {
             let is_flowing = self.archiver.settings.archive.is_sending_to_bucket();
@@ -127,22 +137,26 @@ impl Member {
         });
         // This member keeps its own turn, so WAL and retries go on even if all snapshots fail. A snapshot is no reason to
         // call in a member that would leave a gap in the WAL.
-        let needs_help = state.snapshot_failure.is_some()
+        let needs_help = shared.is_none()
+            && state.snapshot_failure.is_some()
             && peers
                 .values()
                 .all(|peer| peer.continues_archive || !peer.can_upload);
         state.panic.take_if(|(_, at)| at.elapsed() >= PANIC_MEMORY);
-        let has_failed =
-            state.wal_failure.is_some() || state.access_failure.is_some() || state.panic.is_some();
+        let is_broken = state.access_failure.is_some() || state.panic.is_some();
+        let has_failed = is_broken || state.wal_failure.is_some();
         let report = ArchiveReport {
             url,
             summary: state.summary,
             revision: state.revision,
-            can_upload: fit_since.is_some() && !has_failed && !is_stalled && !needs_help,
+            can_upload: fit_since.is_some() && !is_page_member && !has_failed && !is_stalled && !needs_help,
             continues_archive,
             lag: state.lag(),
             is_overdue: self.is_overdue(&state),
             problem: self.problem(&state),
+            listing: state.listing.clone(),
+            snapshot_share: store.filter(|_| !is_broken && state.snapshot_failure.is_none()),
+            overdue_share: self.overdue_share(&state).map(|(share, _)| share),
         };
         segment.archive.publish(report.clone());
         report
@@ -163,6 +177,7 @@ impl Member {
             &state.snapshot_failure,
             &state.wrong_clock,
             &late,
+            &self.overdue_share(state).map(|(_, problem)| problem),
         ]
         .into_iter()
         .find_map(Option::clone)?;

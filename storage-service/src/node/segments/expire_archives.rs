@@ -24,11 +24,12 @@ struct Note {
 }
 
 impl Note {
+    /// Returns `None` for a page member, which has no vote.
     fn of(segment: &Segment) -> Option<Note> {
         let (report, membership) = (segment.archive.own()?, segment.membership()?);
         let member = DeletedMember {
             volume: segment.volume()?,
-            segment: membership.member(segment.id())?.segment,
+            segment: Some(segment.id()).filter(|own| membership.is_voter(*own))?,
             archive_id: report.summary.archive_id,
             end: segment.log().scl(),
             quorum: membership.members.len() - membership.old_set().count()

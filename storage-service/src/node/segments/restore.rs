@@ -7,6 +7,8 @@
 //! ```
 //! The directory becomes the segment by one rename, so its name is used at most once. The segment then begins as that of a
 //! clone does. A request only selects among the archives in the node's settings.
+//!
+//! A snapshot may be wider than the member's share. The store is narrowed before it is opened, so the log adds only that share's pages.
 
 use std::io;
 use std::path::Path;
@@ -22,7 +24,7 @@ use quorum::values::ValueName;
 use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
 use tonic::Status;
-use types::{Lsn, Membership, SegmentId, VolumeId};
+use types::{Lsn, Membership, SegmentId, Share, VolumeId};
 
 use super::restore_log::RestoredLog;
 use super::{Entry, Segments};
@@ -203,8 +205,7 @@ impl Segments {
     ) -> Result<SegmentId, NoAnswer> {
         let (volume, disk) = (request.volume, |error| self.disk_failure(&error));
         if let Some(member) = membership
-            .members
-            .iter()
+            .all_members()
             .find(|member| self.entry(volume, member.segment).is_ok())
         {
             return Ok(member.segment);
@@ -219,8 +220,18 @@ impl Segments {
         else {
             return Err(self.refuse(Refusal::NotMember, "no longer has the files of this restore"));
         };
+        let share = membership
+            .member(segment)
+            .map_or(Share::WHOLE, |member| member.share);
+        if !snapshot.share.covers(share) {
+            let lack = format!(
+                "has fetched share {}, but is to hold share {share}",
+                snapshot.share
+            );
+            return Err(self.refuse(Refusal::Membership, &lack));
+        }
         let base = self
-            .fork_restored(dir, request, snapshot)
+            .fork_restored(dir, request, snapshot, share)
             .map_err(|error| disk(io::Error::other(error)))?;
         let assignment = Assignment {
             volume,
@@ -263,6 +274,7 @@ impl Segments {
         dir: &Path,
         request: &RestoreRequest,
         snapshot: SnapshotName,
+        share: Share,
     ) -> Result<CompleteBase, DerivedError> {
         let pages = OpenSnapshot::adopt(&dir.join(FILES), &dir.join(DERIVED), &self.config.derived)?;
         let place = pages.place()?;
@@ -271,6 +283,10 @@ impl Segments {
                 "the files of {snapshot} are as of {}",
                 place.applied
             )));
+        }
+        // This also refuses files that have fewer pages than their name says.
+        if !(share.is_whole() && place.base.share.is_whole()) {
+            pages.narrow(share)?;
         }
         pages.delete_above(request.end)?;
         pages.fork(request.end, request.system_identifier)?;

@@ -39,7 +39,9 @@ pub async fn compare(invocation: &Invocation<'_>, archive: &VolumeArchive) -> Re
             "the archive ends at {end}, but the nodes have archived up to {}: it is an older copy, or has lost objects",
             report.summary.archived_lsn
         )),
-        Some(report) if !report.is_overdue => None,
+        Some(report) if !report.is_overdue => report
+            .overdue_share
+            .map(|share| format!("the snapshot of share {share} is overdue")),
         report => (end < volume_lsn).then(|| {
             let why = report.and_then(|report| report.problem);
             let why = why.as_deref().unwrap_or("its nodes no longer archive it");

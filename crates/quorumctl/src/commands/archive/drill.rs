@@ -106,6 +106,7 @@ fn print(invocation: &Invocation<'_>, restored: &Restored, [start, check]: [f64;
             "volume": original,
             "lsn": lsn,
             "time": time,
+            "shares": restored.shares,
             "restore_seconds": seconds,
             "start_seconds": start,
             "check_seconds": check,

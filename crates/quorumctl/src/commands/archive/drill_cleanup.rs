@@ -58,8 +58,7 @@ async fn remove(invocation: &Invocation<'_>, choices: &Choices) -> Result<()> {
     if let Some((_, membership)) = &choices.fetched {
         // A node that has fetched nothing has kept its placeholder, and need not answer.
         let holders = membership
-            .members
-            .iter()
+            .all_members()
             .filter(|member| !choices.nodes.contains(member));
         let config = ClientConfig {
             nodes: holders.map(|member| member.address.clone()).collect(),

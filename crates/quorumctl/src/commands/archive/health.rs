@@ -3,7 +3,7 @@
 use client::{ArchiveWatch, LocatedVolume, SegmentStatus};
 use quorum::QuorumSet;
 use serde::Serialize;
-use types::{ArchiveReport, Lsn};
+use types::{ArchiveReport, ArchivedShare, Lsn};
 
 /// The state of a volume's archive. `None` stands for unknown.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -11,7 +11,7 @@ pub struct ArchiveHealth {
     pub is_configured: Option<bool>,
     /// Whether the volume was created to have no archive, which is then not a problem.
     pub is_exempt: bool,
-    /// Whether no commit waits for the archive longer than it should.
+    /// Whether no commit, and no share's snapshot, waits for the archive longer than it should.
     pub is_current: Option<bool>,
     /// Whether a whole snapshot and unbroken WAL lead to its end. Only a verification reads the objects.
     pub is_restorable: Option<bool>,
@@ -39,7 +39,7 @@ fn usable_members(located: &LocatedVolume) -> impl Iterator<Item = &SegmentStatu
 }
 
 pub(super) fn report(located: &LocatedVolume) -> Option<ArchiveReport> {
-    ArchiveWatch::combine(located.members().map(|(_, status)| status))
+    ArchiveWatch::combine(located.holders().map(|(_, status)| status))
 }
 
 /// Returns a position at or after every acknowledged commit, if enough members have answered. It is not the VDL, because the
@@ -70,7 +70,7 @@ pub fn archive_health(located: &LocatedVolume) -> ArchiveHealth {
     let health = ArchiveHealth {
         is_exempt,
         is_configured: Some(report.is_some()),
-        is_current: holds(&|report| !report.is_overdue && !has_tail),
+        is_current: holds(&|report| !report.is_overdue && report.overdue_share.is_none() && !has_tail),
         is_restorable: holds(&|report| report.summary.snapshot_lsn.is_some()),
         ..ArchiveHealth::default()
     };
@@ -86,6 +86,18 @@ pub fn archive_health(located: &LocatedVolume) -> ArchiveHealth {
     })
 }
 
+/// Describes an archive whose end cannot be restored.
+pub fn lack_of_snapshot(shares: &[ArchivedShare]) -> String {
+    let lacking = shares
+        .iter()
+        .find(|part| !part.share.is_whole() && part.usable_snapshot().is_none());
+    let of_share = lacking.map(|part| format!(" of share {}", part.share));
+    format!(
+        "the archive has no snapshot{} from which its end can be restored",
+        of_share.unwrap_or_default()
+    )
+}
+
 fn finding(
     located: &LocatedVolume,
     report: &ArchiveReport,
@@ -94,19 +106,26 @@ fn finding(
     let differs = |status: &&SegmentStatus| {
         !status.is_closed && status.archive.as_ref().is_none_or(|own| own.url != report.url)
     };
+    let holders = located.holders().map(|(_, status)| status);
+    let mut usable = holders.filter(|status| !status.state.is_unusable());
     Some(if let Some(problem) = &report.problem {
-        (
-            problem.clone(),
-            "check that node's mount, credentials and link to the store, before the backlog exceeds kept_log",
-        )
-    } else if let Some(status) = usable_members(located).find(differs) {
+        let remedy = match report.overdue_share {
+            Some(_) if !report.is_overdue => {
+                "check that the share's holders run, and their mounts, credentials and links to the store; quorumctl volume show names them"
+            }
+            _ => {
+                "check that node's mount, credentials and link to the store, before the backlog exceeds kept_log"
+            }
+        };
+        (problem.clone(), remedy)
+    } else if let Some(status) = usable.find(differs) {
         (
             format!("node {} does not use the archive {}", status.node, report.url),
             "give all nodes the same --archive",
         )
     } else if report.summary.snapshot_lsn.is_none() {
         (
-            "the archive has no snapshot from which its end can be restored".to_owned(),
+            lack_of_snapshot(&report.listing.shares),
             "wait for the nodes to upload one: quorumctl archive status --wait 1h",
         )
     } else if has_tail {

@@ -19,10 +19,32 @@ pub struct Choices {
     pub system_identifier: u64,
     pub token: Option<PathBuf>,
     pub nodes: Vec<SegmentMember>,
+    /// With shares: the part that each of the nodes has. The segments are placeholders.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placed: Option<Membership>,
+    /// With shares: the plan of each one, which is noted with `fetched`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub share_plans: Vec<RestorePlan>,
     /// Noted before any segment is completed, so that all of them get the same.
     pub fetched: Option<(RestorePlan, Membership)>,
     #[serde(default)]
     pub drill: Option<(DrillNote, RestorePlan)>,
+}
+
+impl Choices {
+    pub fn placed(&self) -> Membership {
+        let without_shares = || Membership::first(self.nodes.clone());
+        self.placed.clone().unwrap_or_else(without_shares)
+    }
+
+    /// Returns the plan of each share, once the nodes have fetched them.
+    pub fn fetched_plans(&self) -> Option<Vec<RestorePlan>> {
+        let (plan, _) = self.fetched.as_ref()?;
+        Some(match self.share_plans.is_empty() {
+            true => vec![*plan],
+            false => self.share_plans.clone(),
+        })
+    }
 }
 
 /// The facts with which another process can clean up after a drill.

@@ -27,7 +27,7 @@ use crate::invocation::Invocation;
 pub enum ArchiveCommand {
     /// Show how far the archive reaches, how old and how large it is, and its gaps
     #[command(
-        after_help = "Example:\n  quorumctl --nodes NODES archive status\n  quorumctl archive status --from s3://backups/pg --volume shop\n\nThe exit status is 1 if the archive has a gap, if its end cannot be restored, or if the nodes report a problem."
+        after_help = "Example:\n  quorumctl --nodes NODES archive status\n  quorumctl archive status --from s3://backups/pg --volume shop\n\nThe exit status is 1 if the archive has a gap, if its end cannot be restored, if a share's snapshot is missing or overdue, or if the nodes report a problem."
     )]
     Status(status::StatusFlags),
     /// Read and check everything that a restore could need

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use archive::{ArchiveError, RestorePlan, Target, Timestamp, VolumeArchive};
+use types::{Lsn, ShareCount};
 
 use super::health::{report, volume_end};
 use super::progress::Progress;
@@ -14,15 +15,17 @@ use crate::invocation::Invocation;
 /// How long to wait for the volume's last WAL to be archived.
 const ARCHIVING_TIMEOUT: Duration = Duration::from_mins(2);
 
+/// Returns a plan for each share. Without a `count`, the archive determines it.
 pub async fn plan(
     invocation: &Invocation<'_>,
     archive: &VolumeArchive,
     target: Target,
-) -> Result<RestorePlan> {
+    count: Option<ShareCount>,
+) -> Result<Vec<RestorePlan>> {
     let (checking, volume) = (Progress::new("checking the WAL"), archive.identity.volume);
     let progress = |done, total| checking.report(done, total);
     let is_past = matches!(target, Target::Time(time) if time <= Timestamp::now());
-    let too_late = match archive.plan_restore(target, &progress).await {
+    let too_late = match archive.plan_shares(target, Lsn::MAX, count, &progress).await {
         Err(error @ ArchiveError::TooLate { .. }) if is_past => error,
         plan => return Ok(plan?),
     };
@@ -41,5 +44,5 @@ pub async fn plan(
             .await
             .context(too_late)?;
     }
-    Ok(archive.plan_restore_within(target, end, &progress).await?)
+    Ok(archive.plan_shares(target, end, count, &progress).await?)
 }

@@ -1,9 +1,10 @@
 //! `quorumctl volume restore`.
 //!
 //! ```text
-//! check the archive ─▶ choose six nodes ─▶ they fetch pages and log ─▶ they become members, and index the log
+//! check the archive ─▶ choose the nodes ─▶ they fetch pages and log ─▶ they become members, and index the log
 //! ```
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -12,12 +13,12 @@ use anyhow::{Context, Result, anyhow, bail};
 use archive::{ArchiveError, RestorePlan, Target, Timestamp, VolumeArchive};
 use clap::Args;
 use client::{
-    ClientConfig, Restore, RestoreRequest, RestoreStep, Transport, VolumeList, choose_restore_nodes,
-    new_system_identifier,
+    ClientConfig, Restore, RestoreRequest, RestoreStep, ShareSource, Transport, VolumeList,
+    choose_restore_membership, new_system_identifier, probe,
 };
 use serde::Serialize;
 use token::TokenFile;
-use types::{Lsn, Membership, NodeName, VolumeId, VolumeName};
+use types::{Lsn, Membership, NodeName, ShareCount, VolumeId, VolumeName};
 
 use super::Source;
 use super::interrupt::interruptible;
@@ -57,6 +58,13 @@ pub struct RestoreFlags {
     /// beside the file of --token]
     #[arg(long, value_name = "FILE")]
     pub(super) new_token: Option<PathBuf>,
+    /// Divide the pages into 1, 2, 4, 8 or 16 shares, with one copy of each in every zone [default: as many as the archive
+    /// had at the target]
+    #[arg(long, value_name = "N")]
+    shares: Option<ShareCount>,
+    /// Accept --shares on nodes that keep no archive, though three failed nodes can then lose a share
+    #[arg(long, requires = "shares")]
+    without_archive: bool,
 }
 
 impl RestoreFlags {
@@ -87,6 +95,7 @@ pub struct Restored {
     system_identifier: u64,
     pub token: Option<PathBuf>,
     missing_nodes: Vec<NodeName>,
+    pub shares: ShareCount,
     snapshot_bytes: u64,
     wal_bytes: u64,
     pub seconds: f64,
@@ -170,7 +179,12 @@ impl Restoring<'_> {
             self.drill.is_some(),
         );
         let new_volume = self.new_volume.map(|uuid| uuid.to_string()).unwrap_or_default();
-        Journal::open(&format!("{command:?}{new_volume}"))
+        let shares = self
+            .flags
+            .shares
+            .map(|count| format!(" {count}"))
+            .unwrap_or_default();
+        Journal::open(&format!("{command:?}{new_volume}{shares}"))
     }
 
     /// The caller removes the journal after a success.
@@ -187,30 +201,52 @@ impl Restoring<'_> {
         let earlier = journal
             .load()
             .filter(|choices| choices.token.as_ref().is_none_or(|token| token.exists()));
-        let plan = match earlier.as_ref().and_then(|choices| choices.fetched.as_ref()) {
-            Some((plan, _)) => *plan,
-            None => plan(self.invocation, &self.archive, target).await?,
+        let count = earlier.as_ref().map(|choices| choices.placed().share_count);
+        let plans = match earlier.as_ref().and_then(Choices::fetched_plans) {
+            Some(plans) => plans,
+            None => {
+                plan(
+                    self.invocation,
+                    &self.archive,
+                    target,
+                    count.or(self.flags.shares),
+                )
+                .await?
+            }
         };
+        let shares = ShareCount::try_from(plans.len() as u32)?;
+        // The share with the oldest snapshot takes longest.
+        let plan = *plans
+            .iter()
+            .min_by_key(|plan| plan.snapshot)
+            .context("there is no share")?;
         let (verb, mut choices) = match earlier {
             Some(choices) => ("continuing to restore", choices),
-            None => ("restoring", self.choose(&config, plan).await?),
+            None => ("restoring", self.choose(&config, plan, shares).await?),
         };
         journal.save(&choices)?;
         let (mut restore, _issued) = prepare(&config, original, &choices, &plan);
         (restore.request.name, restore.request.url) = (self.name.clone(), self.archive.url().to_owned());
         let wal_bytes = plan.end.bytes_since(plan.snapshot.applied);
+        let snapshots = BTreeMap::from_iter(plans.iter().map(|plan| (plan.snapshot, plan.snapshot_bytes)));
+        let snapshot_bytes = snapshots.values().sum();
+        let in_shares = (plans.len() > 1).then(|| format!(" in {shares} shares"));
         eprintln!(
-            "{verb} up to {} (LSN {}): {} of pages, {} of WAL",
+            "{verb} up to {} (LSN {}){}: {} of pages, {} of WAL",
             plan.time,
             plan.end,
-            bytes(plan.snapshot_bytes),
+            in_shares.unwrap_or_default(),
+            bytes(snapshot_bytes),
             bytes(wal_bytes)
         );
         let membership = match choices.fetched.take() {
             Some((_, membership)) => membership,
-            None => self.fetch(&restore, &choices, &plan, journal).await?,
+            None => self.fetch(&restore, &choices, &plans, journal).await?,
         };
         choices.fetched = Some((plan, membership.clone()));
+        if membership.has_shares() {
+            choices.share_plans = plans;
+        }
         journal.save(&choices)?;
         let replaying = Progress::new("replaying the WAL");
         let missing_nodes = restore
@@ -225,13 +261,14 @@ impl Restoring<'_> {
             system_identifier: choices.system_identifier,
             token: choices.token,
             missing_nodes,
-            snapshot_bytes: plan.snapshot_bytes,
+            shares,
+            snapshot_bytes,
             wal_bytes,
             seconds: began.elapsed().as_secs_f64(),
         })
     }
 
-    async fn choose(&self, config: &ClientConfig, plan: RestorePlan) -> Result<Choices> {
+    async fn choose(&self, config: &ClientConfig, plan: RestorePlan, shares: ShareCount) -> Result<Choices> {
         if let Some(name) = &self.name {
             self.invocation.check_name_is_free(name, None).await?;
         }
@@ -239,7 +276,10 @@ impl Restoring<'_> {
         if self.new_volume.is_some() && self.archive.shares_store_with(chosen).await? {
             bail!("volume {chosen} is already in the archive: choose another --new-volume");
         }
-        let nodes = choose_restore_nodes(config).await?;
+        let placed = choose_restore_membership(config, shares).await?;
+        if placed.has_shares() && self.drill.is_none() && !self.flags.without_archive {
+            self.check_archived(config, &placed).await?;
+        }
         let token = match &self.flags.new_token {
             Some(path) => {
                 let token = TokenFile::new(std::path::absolute(path)?);
@@ -262,10 +302,32 @@ impl Restoring<'_> {
                 .unwrap_or(chosen),
             system_identifier: new_system_identifier(),
             token: token.map(|token| token.path().to_owned()),
-            nodes,
+            nodes: placed.all_members().cloned().collect(),
+            placed: Some(placed).filter(Membership::has_shares),
+            share_plans: Vec::new(),
             fetched: None,
             drill: self.drill.clone().map(|note| (note, plan)),
         })
+    }
+
+    /// Shares need an archive. Those that the archive dictates only get a warning, because the user may have no other way back.
+    async fn check_archived(&self, config: &ClientConfig, placed: &Membership) -> Result<()> {
+        let reports = probe(config).await?;
+        let is_chosen = |address: &str| placed.all_members().any(|member| member.address == address);
+        let chosen = reports.iter().filter(|report| is_chosen(&report.address));
+        let mut nodes = chosen.filter_map(|report| report.status());
+        let Some(status) = nodes.find(|status| status.has_archive != Some(true)) else {
+            return Ok(());
+        };
+        let risk = format!(
+            "node {} keeps no archive, so three failed nodes can lose a share",
+            status.node
+        );
+        if self.flags.shares.is_some() {
+            bail!("{risk}: start the nodes with --archive, or add --without-archive");
+        }
+        eprintln!("quorumctl: {risk}: start the nodes with --archive");
+        Ok(())
     }
 
     /// The chosen nodes cannot tell whether other nodes have the token's volume.
@@ -288,15 +350,17 @@ impl Restoring<'_> {
         &self,
         restore: &Restore,
         choices: &Choices,
-        plan: &RestorePlan,
+        plans: &[RestorePlan],
         journal: &Journal,
     ) -> Result<Membership> {
-        let (progress, total) = (
-            Progress::new("fetching"),
-            plan.snapshot_bytes + plan.end.bytes_since(plan.snapshot.log_from),
-        );
+        let sources = Vec::from_iter(plans.iter().map(|plan| ShareSource {
+            snapshot: plan.snapshot.to_string(),
+            bytes: plan.snapshot_bytes + plan.end.bytes_since(plan.snapshot.log_from),
+        }));
+        let total = sources.iter().map(|source| source.bytes).max().unwrap_or(0);
+        let progress = Progress::new("fetching");
         match restore
-            .fetch(&choices.nodes, &|done| progress.report(done, total))
+            .fetch_shares(&choices.placed(), &sources, &|done| progress.report(done, total))
             .await
         {
             Ok(membership) => Ok(membership),

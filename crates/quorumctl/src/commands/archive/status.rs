@@ -9,10 +9,10 @@ use client::LocatedVolume;
 use input::Seconds;
 use serde::Serialize;
 use serde_json::json;
-use types::{ArchiveReport, ArchiveSummary, Lsn, VolumeId};
+use types::{ArchiveReport, ArchiveSummary, ArchivedShare, Lsn, Share, VolumeId};
 
 use super::compare::compare;
-use super::health::{archive_health, volume_end};
+use super::health::{archive_health, lack_of_snapshot, volume_end};
 use super::progress::Progress;
 use super::source::{Source, ask_nodes};
 use crate::invocation::Invocation;
@@ -42,6 +42,8 @@ struct StatusRow {
     verified_at: Option<String>,
     bytes: u64,
     gaps: u64,
+    /// Empty while all snapshots have all pages.
+    shares: Vec<ShareRow>,
     /// Only the archive itself shows these.
     missing_wal: Vec<(Lsn, Lsn)>,
     /// Only the nodes know these.
@@ -51,9 +53,48 @@ struct StatusRow {
     remedy: Option<&'static str>,
 }
 
+#[derive(Serialize)]
+struct ShareRow {
+    share: Share,
+    oldest_restore_time: Option<String>,
+    /// The share of the last snapshot, which may be wider.
+    snapshot_share: Option<Share>,
+    snapshot_lsn: Option<Lsn>,
+    snapshot_at: Option<String>,
+}
+
+fn time(microseconds: Option<i64>) -> Option<String> {
+    microseconds.map(|time| Timestamp(time).to_string())
+}
+
+impl ShareRow {
+    fn of(part: &ArchivedShare) -> ShareRow {
+        let snapshot = part.usable_snapshot();
+        ShareRow {
+            share: part.share,
+            oldest_restore_time: time(part.oldest_restore_time_us),
+            snapshot_share: snapshot.map(|snapshot| snapshot.share),
+            snapshot_lsn: snapshot.map(|snapshot| snapshot.lsn),
+            snapshot_at: time(snapshot.map(|snapshot| snapshot.at_us)),
+        }
+    }
+
+    fn text(&self) -> String {
+        let (Some(of), Some(lsn), Some(time)) = (self.snapshot_share, self.snapshot_lsn, &self.snapshot_at)
+        else {
+            return format!("{}: no snapshot from which the end can be restored", self.share);
+        };
+        let wider = (of != self.share).then(|| format!(" as a part of {of}"));
+        format!(
+            "{}: {lsn}, archived at {time}{}",
+            self.share,
+            wider.unwrap_or_default()
+        )
+    }
+}
+
 impl StatusRow {
-    fn of(volume: VolumeId, url: &str, summary: ArchiveSummary) -> StatusRow {
-        let time = |microseconds: Option<i64>| microseconds.map(|time| Timestamp(time).to_string());
+    fn of(volume: VolumeId, url: &str, summary: ArchiveSummary, shares: &[ArchivedShare]) -> StatusRow {
         StatusRow {
             volume,
             url: url.to_owned(),
@@ -65,6 +106,11 @@ impl StatusRow {
             verified_at: time(summary.verified_at_us),
             bytes: summary.bytes,
             gaps: summary.gaps,
+            shares: shares
+                .iter()
+                .filter(|part| !part.share.is_whole())
+                .map(ShareRow::of)
+                .collect(),
             missing_wal: Vec::new(),
             lag_seconds: None,
             volume_lsn: None,
@@ -97,6 +143,11 @@ impl StatusRow {
             ("gaps", self.gaps.to_string()),
         ];
         lines.extend(
+            self.shares
+                .iter()
+                .map(|share| ("snapshot of share", share.text())),
+        );
+        lines.extend(
             self.missing_wal
                 .iter()
                 .map(|(start, end)| ("missing WAL", format!("{start} to {end}"))),
@@ -117,19 +168,17 @@ pub async fn status(invocation: &Invocation<'_>, flags: &StatusFlags) -> Result<
         let archive = flags.source.open(invocation).await?;
         let compared = compare(invocation, &archive).await?;
         let inventory = archive.inventory().await?;
+        let (summary, shares) = archive.summarize_shares(&inventory).await?;
+        let lack = (shares.len() > 1 && summary.snapshot_lsn.is_none()).then(|| lack_of_snapshot(&shares));
         StatusRow {
             volume_lsn: compared.volume_lsn,
-            problem: compared.problem,
+            problem: compared.problem.or(lack),
             missing_wal: inventory
                 .gaps()
                 .into_iter()
                 .map(|gap| (gap.start, gap.end))
                 .collect(),
-            ..StatusRow::of(
-                archive.identity.volume,
-                archive.url(),
-                archive.summarize(&inventory).await?,
-            )
+            ..StatusRow::of(archive.identity.volume, archive.url(), summary, &shares)
         }
     } else {
         let (located, report) = report_of_nodes(invocation, flags.wait.map(|wait| wait.0)).await?;
@@ -139,7 +188,12 @@ pub async fn status(invocation: &Invocation<'_>, flags: &StatusFlags) -> Result<
             volume_lsn: volume_end(&located),
             problem: health.problem,
             remedy: health.remedy,
-            ..StatusRow::of(located.volume, &report.url, report.summary)
+            ..StatusRow::of(
+                located.volume,
+                &report.url,
+                report.summary,
+                &report.listing.shares,
+            )
         }
     };
     if invocation.json {

@@ -28,7 +28,7 @@ pub async fn examine(located: &LocatedVolume, command: &DoctorCommand) -> Findin
             None => Finding::unknown(Check::Archive, problem, remedy),
         };
     }
-    let Some(report) = ArchiveWatch::combine(located.members().map(|(_, status)| status)) else {
+    let Some(report) = ArchiveWatch::combine(located.holders().map(|(_, status)| status)) else {
         return Finding::ok(
             Check::Archive,
             "none, as the volume was created with --no-archive",
@@ -58,7 +58,7 @@ pub async fn examine(located: &LocatedVolume, command: &DoctorCommand) -> Findin
 fn is_closed_on_archiving_nodes(located: &LocatedVolume) -> bool {
     let nodes = located.reports.iter().filter_map(NodeReport::status);
     located.has_read_quorum()
-        && located.members().all(|(_, status)| status.is_closed)
+        && located.holders().all(|(_, status)| status.is_closed)
         && nodes
             .filter(|node| !node.segments.is_empty())
             .all(|node| node.has_archive == Some(true))
@@ -85,13 +85,16 @@ async fn list(
         command.archive_key.as_deref(),
     )?;
     let archive = store.open(volume).await?;
-    let listed = archive.summarize(&archive.inventory().await?).await?;
+    let (listed, shares) = archive.summarize_shares(&archive.inventory().await?).await?;
     let lack = if !archive.may_be(&report.summary) {
-        "is not the archive that the nodes have written"
+        "is not the archive that the nodes have written".to_owned()
     } else if listed.archived_lsn < report.summary.archived_lsn || listed.gaps > 0 {
-        "lacks WAL that the nodes have archived"
+        "lacks WAL that the nodes have archived".to_owned()
     } else if listed.snapshot_lsn.is_none() {
-        "has no whole snapshot"
+        match shares.iter().find(|part| part.usable_snapshot().is_none()) {
+            Some(part) if !part.share.is_whole() => format!("has no whole snapshot of share {}", part.share),
+            _ => "has no whole snapshot".to_owned(),
+        }
     } else {
         let verified = match listed.verified_at_us {
             Some(time) => format!("last verified {}", Timestamp(time)),
