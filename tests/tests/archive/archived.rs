@@ -58,6 +58,16 @@ impl Archived {
     }
 
     pub fn start_with(name: &str, place: &str, flags: &str, plan: Plan) -> Archived {
+        Archived::start_by(place, flags, plan, |plan| Cluster::start_with(name, plan))
+    }
+
+    pub fn start_with_shares(name: &str, place: &str, flags: &str, shares: usize) -> Archived {
+        Archived::start_by(place, flags, Plan::default(), |plan| {
+            Cluster::start_with_shares(name, shares, plan)
+        })
+    }
+
+    fn start_by(place: &str, flags: &str, plan: Plan, start: impl FnOnce(Plan) -> Cluster) -> Archived {
         let node_flags: NodeFlags = format!("--archive {place} --archive-delay 1 {flags}")
             .split_whitespace()
             .map(str::to_owned)
@@ -72,7 +82,7 @@ impl Archived {
             settings,
             ..plan
         };
-        let cluster = Cluster::start_with(name, plan);
+        let cluster = start(plan);
         execute(&cluster.server, "CREATE EXTENSION pg_quorum");
         let volume = value(&cluster.server, "SELECT volume FROM quorum.volume");
         let archived = Archived {

@@ -11,5 +11,6 @@ mod moments;
 mod needed;
 mod one_member;
 mod settings;
+mod shares;
 mod stores;
 mod way_back;
