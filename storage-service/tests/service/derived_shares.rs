@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use storage_service::derived::store::{MemoryStores, PageStore, Space, StoreSettings};
+use storage_service::derived::store::{FjallSettings, MemoryStores, PageStore, Space, StoreSettings};
 use storage_service::derived::{DerivedError, DerivedSettings, OpenSnapshot, ReadPage};
 use types::{
     Base, ComputeId, ContentItem, DatabaseKey, ForkNumber, Lsn, PageKey, RelFork, STRIPE_BLOCKS, Share,
 };
 
+use crate::derived_damage::noise;
 use crate::derived_support::{
     BASE, DATABASE, FACTS, Node, empty_base, main_fork, quiet_settings, wait_until,
 };
@@ -255,4 +256,32 @@ fn a_snapshot_carries_its_share_under_a_format_of_its_own() {
     assert!(copy.narrow(share("1/4")).is_err() && copy.narrow(Share::WHOLE).is_err());
     copy.narrow(share("2/4")).unwrap();
     assert_eq!(copy.place().unwrap().base.share, share("2/4"));
+}
+
+#[test]
+fn a_store_that_has_narrowed_has_freed_the_space_of_the_other_pages() {
+    let settings = DerivedSettings {
+        store: StoreSettings::Fjall(FjallSettings {
+            value_file_bytes: 128 << 10,
+            ..FjallSettings::default()
+        }),
+        ..quiet_settings()
+    };
+    let (mut items, fork) = (empty_base(), main_fork(RELATION));
+    items.extend(blocks().map(|first_block| {
+        let bytes = (first_block..).flat_map(noise).take(16 * 8192);
+        ContentItem::RelationPages {
+            fork,
+            first_block,
+            pages: Vec::from_iter(bytes).into(),
+        }
+    }));
+    let blocks = 20 * STRIPE_BLOCKS;
+    items.push(ContentItem::RelationSize { fork, blocks });
+    let node = Node::with_base(settings, items);
+    let before = node.derived.stats().store_bytes;
+    narrow(&node, share("1/4"));
+    let snapshot = node.derived.lend_snapshot(BASE).unwrap();
+    let after: u64 = snapshot.listing.files.iter().map(|file| file.bytes).sum();
+    assert!(after < before * 2 / 3, "{after} of {before} bytes are left");
 }

@@ -3,6 +3,7 @@
 //! 1. Persist the share. A restart then never takes a store with gaps for a wider one.
 //! 2. When no reader at an old position needs the other pages, refuse them and stop indexing them.
 //! 3. When a round has passed their last records, delete them. A restart begins this step again.
+//! 4. Free their space. The archive waits for that: its snapshot would have the parent's size, and would keep those files.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -32,6 +33,7 @@ enum Stage {
     WaitingForRound(Lsn),
     /// The next stored key to look at.
     Deleting(Vec<u8>),
+    Reclaiming,
 }
 
 impl Narrowing {
@@ -88,11 +90,16 @@ impl Narrowing {
                     engine.store.flush(Space::Pages)?;
                     let hidden_below = |key: &_| if share.holds(key) { Lsn::INVALID } else { Lsn::MAX };
                     engine.unbuildable.forget_dropped(hidden_below);
+                    self.stage = Stage::Reclaiming;
+                }
+            },
+            Stage::Reclaiming => {
+                if !engine.store.reclaim_space()? {
                     self.persist(engine, share, false)?;
                     self.stage = Stage::Done;
                     tracing::info!(%share, "the pages outside the share are deleted");
                 }
-            },
+            }
         }
         Ok(true)
     }
