@@ -183,6 +183,20 @@ mod long {
         archived.run(&format!("--volume {} {}", archived.volume, archived.drill()));
     }
 
+    /// No writer attaches, so only the restore can have narrowed the stores.
+    #[test]
+    fn a_restore_into_more_shares_narrows_the_stores_by_itself() {
+        let folder = folder();
+        let archived = Archived::start("archive-narrow", &folder.path().to_string_lossy(), "");
+        archived.restore("--shares 2");
+        wait_for("each node has deleted the other share", PATIENCE, || {
+            archived.cluster.nodes.iter().all(|node| {
+                let log = std::fs::read_to_string(node.log()).expect("read the node's log");
+                log.contains("the pages outside the share are deleted")
+            })
+        });
+    }
+
     #[test]
     fn a_share_whose_holders_do_not_archive_is_reported_as_overdue() {
         let (folder, flags) = (folder(), "--archive-snapshot-seconds 1");
