@@ -59,10 +59,13 @@ fn a_replica_that_loses_one_share_attaches_again() {
     let standby = cluster.create_replica();
     standby.start().unwrap();
     let (mut writer, mut reader) = (cluster.connect(), replica::connect(&standby));
+    sql::execute(&mut writer, "CREATE TABLESPACE other LOCATION ''");
     catch_up(&mut writer, &mut reader);
     sql::execute(&mut reader, "SELECT pg_wal_replay_pause()");
     wait_until(&mut reader, "SELECT pg_get_wal_replay_pause_state() = 'paused'");
     create_parts(&mut writer, 100..112, 400);
+    // Like a large load, this makes the nodes persist everything before it.
+    sql::execute(&mut writer, "ALTER DATABASE template1 SET TABLESPACE other");
 
     wait_for("the replica ends its sessions", TIMEOUT, || {
         reader.batch_execute("SELECT 1").is_err()
