@@ -1,5 +1,6 @@
 //! Clusters whose pages are in every share, and the checks that read these pages from the nodes.
 
+use std::fs::File;
 use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -157,16 +158,18 @@ pub fn holder(cluster: &Cluster, az: &str, share: &str) -> (usize, bool) {
     (node.unwrap(), membership.is_voter(member.segment))
 }
 
-/// A `quorumctl volume split` in the background. It is killed on drop.
+/// A `quorumctl volume split` in the background, with its messages in `split.log`. It is killed on drop.
 pub struct Split(Child);
 
 impl Split {
     /// Returns when the first page members join.
     pub fn begin(cluster: &Cluster, shares: usize) -> Split {
         let arguments = format!("volume split --without-archive --shares {shares}");
+        let log = File::create(cluster.layout.root.join("split.log")).unwrap();
         let mut split = Split(
             command(cluster, &arguments)
                 .stdout(Stdio::null())
+                .stderr(log)
                 .spawn()
                 .unwrap(),
         );

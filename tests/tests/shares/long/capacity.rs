@@ -15,13 +15,25 @@ const DISK_MB: u64 = 320;
 /// A table has 2 MB, and so is in one share.
 const ROWS: u32 = 1000;
 const FIRST_PART: u32 = 100;
+/// The number of tables to add at a time.
+const STEP: u32 = 10;
 
-/// Adds tables until the shares together have this many megabytes of stored pages. `end` is the number of the next table.
+/// Adds tables until the database and the stored pages of all shares have this many megabytes. `end` is the number of the next table.
 fn grow(cluster: &Cluster, end: &mut u32, megabytes: u64) {
     let mut client = cluster.connect();
-    while of_shares(cluster, "bytes").iter().sum::<u64>() < megabytes << 20 {
-        create_parts(&mut client, *end..*end + 4, ROWS);
-        *end += 4;
+    let is_large = format!("SELECT pg_database_size('postgres') >> 20 >= {megabytes}");
+    while sql::value(&mut client, &is_large) == "f"
+        || of_shares(cluster, "bytes").iter().sum::<u64>() < megabytes << 20
+    {
+        create_parts(&mut client, *end..*end + STEP, ROWS);
+        *end += STEP;
+        // Nodes turn their log into pages before they move a database. Otherwise they wait until their disks are nearly full, and
+        // whether a write fails depends on their speed.
+        let tablespace = ["pg_default", "other"][((*end - FIRST_PART) / STEP % 2) as usize];
+        sql::execute(
+            &mut client,
+            &format!("ALTER DATABASE template1 SET TABLESPACE {tablespace}"),
+        );
     }
 }
 
@@ -49,6 +61,7 @@ fn twelve_small_nodes_hold_twice_their_disk() {
     cluster.start_server();
     let mut ledger = prepare(&cluster);
     let mut client = cluster.connect();
+    sql::execute(&mut client, "CREATE TABLESPACE other LOCATION ''");
     let volume = sql::value(&mut client, "SELECT volume FROM quorum.volume");
     let load = start_load(&cluster, &mut ledger);
 
