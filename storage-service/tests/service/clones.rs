@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use client::{NewClone, clone_volume};
 use quorum::fork::{Fork, ForkError, Offer};
-use quorum::segment::Granted;
+use quorum::segment::{Assignment, Granted};
+use quorum::writer::heal::halved;
 use storage_service::derived::OpenSnapshot;
 use storage_service::derived::store::{Space, StoreBatch};
 use storage_service::disk::RealDisk;
@@ -95,6 +96,35 @@ fn a_fork_across_a_failover_follows_the_new_writer() {
         offer.end = BASE + end;
     }
     assert_eq!(choose(&[Way::Stays], &offers, Some(500)).unwrap().0, 480);
+}
+
+#[test]
+fn a_member_takes_part_in_a_fork_only_if_it_covers_its_share_there() {
+    let members = (1..=6).map(|number| SegmentMember {
+        segment: segment(number),
+        node: NodeName(number.to_string()),
+        az: AzName((number % 3).to_string()),
+        address: String::new(),
+        way: Way::Stays,
+        share: Share::WHOLE,
+    });
+    let (whole, volume) = (Membership::first(members.collect()), VolumeId::random());
+    let split = halved(&whole).unwrap();
+    let mut offers = [1, 2, 3, 4, 5, 6].map(|number| offer(number, &[(1, 0)], 400));
+    for (of_fork, of_member, fits) in [(&split, &whole, true), (&whole, &split, false)] {
+        let fork = Fork::choose(volume, of_fork, &offers, None, || segment(0)).unwrap();
+        offers[0].log.membership = of_member.clone();
+        let assignment = Assignment {
+            volume,
+            system_identifier: 1,
+            membership: fork.membership.clone(),
+        };
+        assert_eq!(
+            fork.meta(&offers[0], NodeName("1".to_owned()), assignment)
+                .is_some(),
+            fits
+        );
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use types::{Lsn, SegmentId};
 use uuid::Uuid;
 
 use crate::derived_damage::{BLOCKS, node_with_a_table, noise, table};
-use crate::derived_support::{BASE, Node};
+use crate::derived_support::{BASE, Node, wait_until};
 
 const DONOR: SegmentId = SegmentId(Uuid::from_u128(7));
 
@@ -61,6 +61,27 @@ fn a_copy_takes_only_whole_files_and_goes_on_after_a_restart_in_each() {
             node.page(table(), block, end),
             donor.page(table(), block, donor.end())
         );
+    }
+}
+
+#[test]
+fn a_copy_replaces_the_store_only_if_it_covers_the_members_share() {
+    let (donor, node) = (Node::new(), Node::new());
+    let (base, half) = (node.derived.base().unwrap().base, "0/2".parse().unwrap());
+    donor.derived.narrow(half);
+    wait_until("the donor has narrowed", || {
+        donor
+            .derived
+            .base()
+            .is_some_and(|base| base.share == half && !base.is_narrowing)
+    });
+    for (share, fits) in [("0/1", false), ("1/2", false), ("3/4", false), ("2/4", true)] {
+        let incoming = copy_all(&donor.derived.lend_snapshot(BASE).unwrap(), &node);
+        let finished = node
+            .derived
+            .finish_copy_of_share(incoming, base, BASE, share.parse().unwrap());
+        assert_eq!(finished.is_ok(), fits, "{share}: {finished:?}");
+        assert_eq!(node.derived.share() == Some(half), fits);
     }
 }
 

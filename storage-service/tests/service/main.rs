@@ -42,6 +42,7 @@ mod moved_nodes;
 mod node_tls;
 mod repairs;
 mod segment_disk;
+mod share_rules;
 mod six_nodes;
 mod snapshot_streams;
 mod store_compaction;

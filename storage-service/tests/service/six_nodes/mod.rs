@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{
-    AppendLimits, Appender, Attachment, ClientConfig, NoWalSource, OwnFiles, ReadyVolume, Source,
-    TakeRequest, Taken, Timeouts, WalBatch, WalSource, WalSourceError, create_volume, import_base,
+    AppendLimits, Appender, Attachment, ClientConfig, ImportError, NoWalSource, OwnFiles, ReadyVolume,
+    Source, TakeRequest, Taken, Timeouts, WalBatch, WalSource, WalSourceError, create_volume, import_base,
     renew_volume, take_volume,
 };
 use storage_service::node::{Condition, Node, NodeConfig};
@@ -141,6 +141,10 @@ impl Six {
 
     /// Imports a base into the nodes that run, and starts a writer.
     pub async fn import_into_created(&self) -> Writer {
+        self.try_import().await.unwrap()
+    }
+
+    pub async fn try_import(&self) -> Result<Writer, ImportError> {
         let config = self.config();
         let taken = take_volume(&config, request(1), &silently).await.unwrap();
         let Taken::Empty(empty) = taken else {
@@ -156,8 +160,8 @@ impl Six {
             bytes: 8192,
             items: futures::stream::iter([Ok(item)]),
         };
-        let imported = import_base(&config, *empty, source, &silently).await.unwrap();
-        Writer::new(&imported.ready, &config)
+        let imported = import_base(&config, *empty, source, &silently).await?;
+        Ok(Writer::new(&imported.ready, &config))
     }
 }
 

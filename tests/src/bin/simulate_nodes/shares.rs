@@ -10,7 +10,7 @@ use crate::world::{HEALING_PATIENCE, TICK, World, ZONES};
 use crate::{ledger, tools};
 
 /// The numbers of shares at the beginning and at the end of a run with shares.
-const GROWTHS: [[u32; 2]; 5] = [[1, 2], [2, 2], [1, 4], [2, 4], [4, 4]];
+const GROWTHS: [[u32; 2]; 6] = [[1, 2], [1, 2], [2, 2], [1, 4], [2, 4], [4, 4]];
 
 /// The faults that last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,9 +38,9 @@ fn count(shares: u32) -> ShareCount {
 }
 
 impl SharePlan {
-    /// Half of the runs have no shares.
+    /// Most runs have no shares. One with four costs three times as much.
     pub fn draw(random: &mut Random) -> SharePlan {
-        let [created, aim] = if random.chance(50) {
+        let [created, aim] = if random.chance(40) {
             random.pick(&GROWTHS)
         } else {
             [1, 1]

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use quorum::Monotonic;
 use quorum::shares::HolderLog;
-use quorum::writer::heal::Planner;
+use quorum::writer::heal::{Planner, halved};
 use testkit::Random;
 use testkit::seeds::{for_each_seed, report_counts, seeds, violation};
-use types::{Lsn, Membership, SegmentMember, Share, ShareCount};
+use types::{Epoch, Lsn, Membership, SegmentMember, Share, ShareCount};
 
 use crate::SUITE;
 use crate::mutations::Rule;
-use crate::volume::{BASE, index_of, member};
+use crate::volume::{BASE, assigned_segment, first_membership, index_of, member};
 
 const ZONES: usize = 3;
 const TICK: Duration = Duration::from_secs(1);
@@ -40,6 +40,38 @@ const EXPECTED: [&str; 6] = [
 fn with_any_seed_each_share_keeps_its_zones_and_the_split_ends() {
     let runs = for_each_seed(SUITE, seeds(300, 20_000), |seed| World::new(seed, None).run());
     report_counts(&runs, &EXPECTED);
+}
+
+/// Two voters get the proposal of a split, and the next holder of the volume takes it with the other four.
+#[test]
+fn an_unsettled_split_deletes_nothing() {
+    let mut world = World::with_shares(Random::new(1), [1, 2], None);
+    world.planner.order_split(world.aim, world.now);
+    world.heal();
+    assert!(world.membership.has_shares());
+    let members = world.members();
+    members[..2].iter().for_each(|member| world.work(member));
+    world.take_over_with(&members[2..]);
+    assert!(!world.membership.has_shares());
+    assert!(
+        world
+            .segments
+            .iter()
+            .all(|segment| segment.store == Some(Share::WHOLE))
+    );
+}
+
+#[test]
+fn a_permission_to_narrow_counts_only_under_its_own_membership() {
+    let split = halved(&first_membership()).unwrap();
+    let (epoch, version) = split.rank();
+    let machine = assigned_segment(0, 0, split).machine;
+    assert_eq!(machine.permitted_share(epoch, version), Share::new(0, count(2)));
+    assert_eq!(machine.permitted_share(epoch, version - 1), None);
+    assert_eq!(
+        machine.permitted_share(Epoch { number: 1, ..epoch }, version),
+        None
+    );
 }
 
 struct Segment {
@@ -81,7 +113,11 @@ fn planner() -> Planner {
 impl World {
     pub fn new(seed: u64, without: Option<Rule>) -> World {
         let mut random = Random::new(seed);
-        let [created, aim] = random.pick(&[[1, 2], [1, 4], [2, 4], [4, 4], [4, 8]]);
+        let growth = random.pick(&[[1, 2], [1, 4], [2, 4], [4, 4], [4, 8]]);
+        World::with_shares(random, growth, without)
+    }
+
+    fn with_shares(random: Random, [created, aim]: [u32; 2], without: Option<Rule>) -> World {
         let members = Vec::from_iter((0..ZONES * created.max(2) as usize).map(|index| member(index, index)));
         let in_zone = |zone| Vec::from_iter(members.iter().skip(zone).step_by(ZONES).cloned());
         let membership = match created {

@@ -142,11 +142,15 @@ impl World {
         }
     }
 
-    /// Continues from the highest membership among some of the voters, if they are a write quorum of it and of the last one.
     pub(super) fn take_over(&mut self) {
         let mut voters = self.membership.members.clone();
         voters.retain(|voter| self.answers(voter));
         voters.retain(|_| self.random.chance(80));
+        self.take_over_with(&voters);
+    }
+
+    /// Continues from the highest membership of these voters, if they are a write quorum of it and of the last one.
+    pub(super) fn take_over_with(&mut self, voters: &[SegmentMember]) {
         let known = voters.iter().map(|voter| &self.segment(voter).membership);
         let Some(mut highest) = known.max_by_key(|membership| membership.rank()).cloned() else {
             return;
@@ -158,7 +162,7 @@ impl World {
                 self.count("proposals lost");
             }
             highest.stamp.number = self.membership.stamp.number + 1;
-            for voter in &voters {
+            for voter in voters {
                 self.segment_mut(voter).membership = highest.clone();
             }
             (self.membership, self.planner) = (highest, planner());
