@@ -14,8 +14,8 @@ use storage_service::node::Condition;
 use types::{Lsn, ShareCount, VolumeId};
 
 use crate::derived_damage::{files_below, flip_a_bit, noise, table};
-use crate::derived_support::{FACTS, wait_until};
-use crate::six_nodes::{Six, silently};
+use crate::derived_support::{BASE, FACTS, wait_until};
+use crate::six_nodes::{Six, Writer, keep_little_log, silently};
 
 /// Creates an empty volume. Returns the nodes that hold the table's first block, and the others.
 async fn create(six: &Six) -> (Vec<usize>, Vec<usize>) {
@@ -93,6 +93,14 @@ async fn four_voters_make_no_import_and_no_clone_with_a_share_in_one_zone() {
     }
 }
 
+/// Commits more than two files of log. Returns its end.
+async fn write_some_files(writer: &mut Writer) -> Lsn {
+    for block in 0..400 {
+        writer.write_row(block, &noise(block));
+    }
+    writer.commit(0).await
+}
+
 /// Returns the LSN at which `donor` offers to begin the log of `asker`.
 fn offered_begin(six: &Six, volume: &Attachment, donor: usize, asker: usize) -> Lsn {
     let question = PeerQuestion {
@@ -108,26 +116,35 @@ fn offered_begin(six: &Six, volume: &Attachment, donor: usize, asker: usize) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_member_is_offered_the_log_that_two_absent_holders_lack() {
-    let mut six = Six::start_with_little_log().await;
+async fn voters_keep_and_offer_the_log_that_two_absent_holders_lack() {
+    let mut six = Six::start_with(|config| {
+        keep_little_log(config);
+        config.log.kept_bytes = 0;
+    })
+    .await;
     let (holders, others) = create(&six).await;
     let mut writer = six.import_into_created().await;
-    let before = writer.commit(0).await;
+    let donor = six.segment(others[0]);
+    write_some_files(&mut writer).await;
+    let before = write_some_files(&mut writer).await;
+    wait_until("the donor knows that all have this log", || {
+        donor.peers().iter().filter(|(_, scl)| *scl >= before).count() == 5
+    });
     for &node in &holders[..2] {
-        six.wait_for_log(node, before).await;
         six.stop_node(node).await;
     }
-    for block in 0..400 {
-        writer.write_row(block, &noise(block));
-    }
-    let end = writer.commit(0).await;
+    let end = write_some_files(&mut writer).await;
+    // A node keeps the WAL segment that its pages have reached.
+    writer.write_a_wal_segment();
     wait_until("the donor needs none of that log for its own pages", || {
         derived(&six, others[0]).log_floor() >= end
     });
+    wait_until("the donor has trimmed its log", || donor.log().begin() > BASE);
+    assert!(donor.log().begin() <= before);
     assert!(offered_begin(&six, &writer.attachment, others[0], others[1]) <= before);
 
     six.start_node(holders[0]).await;
     wait_until("the second holder has caught up", || {
-        offered_begin(&six, &writer.attachment, others[0], others[1]) > before
+        offered_begin(&six, &writer.attachment, others[0], others[1]) > before && donor.log().begin() > before
     });
 }
