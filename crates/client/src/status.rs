@@ -30,6 +30,8 @@ pub struct NodeStatus {
     pub has_archive: Option<bool>,
     /// The size of the largest segment that it would take. `None` for a node that does not know shares.
     pub room_bytes: Option<u64>,
+    /// Its limit for each segment, if it has one and knows shares.
+    pub max_segment_bytes: Option<u64>,
 }
 
 impl NodeStatus {
@@ -146,6 +148,7 @@ impl TryFrom<v1::StatusReply> for NodeStatus {
             volume_count: wire.volume_count,
             has_archive: wire.has_archive,
             room_bytes: wire.room_bytes,
+            max_segment_bytes: wire.max_segment_bytes,
         })
     }
 }

@@ -42,6 +42,7 @@ pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>)
         free_bytes: segments.free_bytes(),
         has_archive: Some(config.archive.is_some()),
         room_bytes: Some(segments.room_bytes()),
+        max_segment_bytes: config.max_segment_bytes,
         is_draining: segments.is_draining(),
         segments: shown
             .iter()
