@@ -14,6 +14,8 @@ const SHOWN: usize = 3;
 #[serde(rename_all = "lowercase")]
 pub enum Check {
     Copies,
+    // Only for volumes that have several.
+    Shares,
     Successor,
     Settings,
     Archive,

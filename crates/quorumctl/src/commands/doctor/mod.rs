@@ -3,11 +3,13 @@
 //! * `finding`: the results, and their text
 //! * `nodes`: answers, disks, credentials and releases
 //! * `volume`: copies, successor and settings
+//! * `shares`: zones, splits and space of a volume with shares
 //! * `backup`: the archive
 
 mod backup;
 mod finding;
 mod nodes;
+mod shares;
 mod volume;
 
 use std::path::PathBuf;

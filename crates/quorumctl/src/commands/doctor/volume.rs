@@ -11,7 +11,7 @@ use quorum::succession::{Readiness, ServerReport};
 use serde::Deserialize;
 
 use super::finding::{Check, Finding};
-use super::{DoctorCommand, backup};
+use super::{DoctorCommand, backup, shares};
 use crate::commands::heal::FoundVolume;
 use crate::commands::quota::describe;
 use crate::output::bytes;
@@ -53,6 +53,10 @@ async fn examine_located(
     command: &DoctorCommand,
 ) -> Examined {
     let mut findings = copies(located);
+    findings.extend(shares::examine(
+        located,
+        !command.ignore.contains(&Check::Archive),
+    ));
     findings.extend(located.quota().map(quota));
     if !command.ignore.contains(&Check::Archive) {
         findings.push(backup::examine(located, command).await);
@@ -116,7 +120,8 @@ fn copies(located: &LocatedVolume) -> Vec<Finding> {
     let problem = |message: String, remedy| Finding::problem(Check::Copies, message, remedy);
     let mut found = Vec::new();
     let counts = Copies::of(&located.reports).into_iter();
-    for copies in counts.filter(|copies| copies.volume == located.volume && !copies.are_complete()) {
+    // The check of shares reports the other holders.
+    for copies in counts.filter(|copies| copies.volume == located.volume && copies.complete < 6) {
         let remedy = match copies.complete {
             4.. => {
                 "start those nodes, or add spare ones to pg_quorum.nodes; without a writer, run quorumctl heal"
@@ -145,7 +150,7 @@ fn copies(located: &LocatedVolume) -> Vec<Finding> {
         .map(|(_, status)| status.vdl)
         .max()
         .unwrap_or_default();
-    for (_, status) in located.members() {
+    for (_, status) in located.holders() {
         let (node, lag) = (&status.node, vdl.bytes_since(status.scl));
         if !status.message.is_empty() {
             found.push(problem(
@@ -160,7 +165,12 @@ fn copies(located: &LocatedVolume) -> Vec<Finding> {
         }
     }
     let zones = BTreeSet::from_iter(members.iter().map(|member| &member.az)).len();
-    Finding::ok(Check::Copies, format!("6 copies in {zones} zones")).unless(found)
+    let content = if located.membership.has_shares() {
+        " of the log"
+    } else {
+        ""
+    };
+    Finding::ok(Check::Copies, format!("6 copies{content} in {zones} zones")).unless(found)
 }
 
 fn quota(usage: QuotaUsage) -> Finding {
