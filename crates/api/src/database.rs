@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use crate::{DatabaseName, Policy};
+use crate::{DatabaseName, Layout, Policy};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -49,6 +49,8 @@ pub struct Database {
     /// Parameters whose new values take effect at the next start.
     pub pending_restart: Vec<String>,
     pub usage: Usage,
+    /// Absent until the storage nodes have answered.
+    pub layout: Option<Layout>,
 }
 
 /// The database from which a branch was made. It may have been deleted since.

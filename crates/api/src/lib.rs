@@ -4,6 +4,7 @@
 
 mod client;
 mod database;
+mod layout;
 mod name;
 mod policy;
 mod problem;
@@ -13,6 +14,7 @@ mod storage;
 
 pub use client::{Client, ClientError, parse_url};
 pub use database::{AwakeReason, Compute, ComputeState, Database, Logs, Origin, Sample, State, Usage};
+pub use layout::{Layout, ShareCopies};
 pub use name::{DatabaseName, READER_SUFFIX};
 pub use policy::{Activity, Bounds, Policy, PolicyChange, parse_network};
 pub use problem::{Problem, ProblemKind};

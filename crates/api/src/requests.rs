@@ -15,6 +15,17 @@ pub struct Create {
     pub postgres: Option<u32>,
     #[serde(default)]
     pub policy: PolicyChange,
+    /// The limit for tables and indexes, at least 1 MB. The default is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(maximum = 9223372036854775807_u64)]
+    pub quota_bytes: Option<u64>,
+    /// 1, 2, 4, 8 or 16. With more than one, each page has three copies instead of six.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 16)]
+    pub shares: Option<u32>,
+    /// Accept shares although the nodes have no archive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_archive: bool,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
@@ -26,6 +37,10 @@ pub struct Branch {
     /// Differences from the original's policy.
     #[serde(default)]
     pub policy: PolicyChange,
+    /// A quota in place of the original's, or 0 for none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(maximum = 9223372036854775807_u64)]
+    pub quota_bytes: Option<u64>,
 }
 
 /// Makes an existing volume a database. If a writer runs on it, the default is `is_managed = false`.
@@ -41,7 +56,7 @@ pub struct Adopt {
     pub policy: PolicyChange,
 }
 
-/// A change of policy, parameters or access rules. All parts are checked before any is made.
+/// A change of policy, parameters, access rules, quota or shares. All parts are checked before any is made.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Change {
@@ -54,6 +69,17 @@ pub struct Change {
     pub ident: Option<String>,
     /// Leave parameters that need a restart for the next start, instead of restarting now.
     pub defer_restart: bool,
+    /// The limit for tables and indexes, at least 1 MB, or 0 for none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(maximum = 9223372036854775807_u64)]
+    pub quota_bytes: Option<u64>,
+    /// Split the database into 2, 4, 8 or 16 shares. The answer comes when the split has begun. Shares are never merged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 16)]
+    pub shares: Option<u32>,
+    /// Accept shares although the nodes have no archive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_archive: bool,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]

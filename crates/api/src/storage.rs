@@ -18,7 +18,7 @@ pub enum CopyState {
     Unreachable,
 }
 
-/// One member of a volume. There are more than six during a replacement.
+/// One member of a volume. There are more than six during a replacement, and with more than two shares.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct SegmentCopy {
     pub node: String,
@@ -30,6 +30,11 @@ pub struct SegmentCopy {
     pub behind_bytes: u64,
     /// The progress of healing, from 0 to 1.
     pub progress: Option<f64>,
+    /// The pages that it holds, such as `1/4`. Absent if the database has no shares.
+    pub share: Option<String>,
+    /// Whether it only holds a share, and counts in no quorum.
+    #[serde(default)]
+    pub is_page_member: bool,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]

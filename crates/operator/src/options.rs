@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::{Args, Parser};
 use input::Seconds;
+use supervisor::GrowAfter;
 use supervisor::service::Endpoint;
 
 use crate::{cluster, pods};
@@ -80,6 +81,17 @@ pub struct Options {
         default_value = "10min"
     )]
     pub replace_after: Seconds,
+    /// Split a database that has shares, or move a segment, when that has been needed for this long; or never
+    #[arg(
+        long,
+        env = "QUORUM_OPERATOR_GROW_AFTER",
+        value_name = "DURATION",
+        default_value = "5min"
+    )]
+    pub grow_after: GrowAfter,
+    /// Split a database that has shares when one has more pages than this [default: by the size of its nodes]
+    #[arg(long, env = "QUORUM_OPERATOR_MAX_SHARE_BYTES", value_name = "SIZE", value_parser = supervisor::parse_share_size)]
+    pub max_share_bytes: Option<u64>,
     /// The file with the settings of the archive's store, as for the nodes
     #[arg(long, env = "QUORUM_OPERATOR_ARCHIVE_CREDENTIALS", value_name = "FILE")]
     pub archive_credentials: Option<PathBuf>,

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use kube::api::ListParams;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config};
+use supervisor::decide::growth::GrowthSettings;
 use supervisor::http;
 use supervisor::keys::{self, Keys};
 use supervisor::service::{Parts, Service};
@@ -148,6 +149,10 @@ fn volume_options(options: &Options) -> Result<volumes::Options> {
         quorumctl,
         node_timeout: options.node_timeout,
         replace_after: options.replace_after.0,
+        growth: GrowthSettings {
+            grow_after: options.grow_after.0,
+            max_share_bytes: options.max_share_bytes,
+        },
         archive_credentials: options.archive_credentials.clone(),
         archive_key: options.archive_key.clone(),
     })

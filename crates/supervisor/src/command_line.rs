@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -16,6 +17,9 @@ use crate::service::Endpoint;
 use crate::startup;
 
 const DATA_DIR: &str = "/var/lib/quorum-supervisor";
+/// A smaller limit for a share probably lacks its unit.
+const MIN_SHARE_BYTES: u64 = 1 << 20;
+const MAX_GROW_AFTER: Duration = Duration::from_hours(365 * 24);
 const TOKEN_LIFETIMES: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_hours(3650 * 24);
 
 /// Run pg_quorum databases on this machine, and serve their API and console.
@@ -147,6 +151,17 @@ pub struct Flags {
         default_value = "10min"
     )]
     pub replace_after: Seconds,
+    /// Split a database that has shares, or move a segment, when that has been needed for this long; or never
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_GROW_AFTER",
+        value_name = "DURATION",
+        default_value = "5min"
+    )]
+    pub grow_after: GrowAfter,
+    /// Split a database that has shares when one has more pages than this [default: by the size of its nodes]
+    #[arg(long, env = "QUORUM_SUPERVISOR_MAX_SHARE_BYTES", value_name = "SIZE", value_parser = parse_share_size)]
+    pub max_share_bytes: Option<u64>,
     /// The file with the settings of the archive's store, as for the nodes
     #[arg(long, env = "QUORUM_SUPERVISOR_ARCHIVE_CREDENTIALS", value_name = "FILE")]
     pub archive_credentials: Option<PathBuf>,
@@ -167,6 +182,30 @@ pub fn parse_lifetime(text: &str) -> Result<Duration> {
     let lifetime = text.parse::<Seconds>()?.0;
     anyhow::ensure!(TOKEN_LIFETIMES.contains(&lifetime), "expected 5s to 3650d");
     Ok(lifetime)
+}
+
+/// The value of `--grow-after`: a duration, or never.
+#[derive(Clone, Copy, Debug)]
+pub struct GrowAfter(pub Option<Duration>);
+
+impl FromStr for GrowAfter {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<GrowAfter, Self::Err> {
+        match text.parse::<Seconds>() {
+            Ok(period) if period.0 <= MAX_GROW_AFTER => Ok(GrowAfter(Some(period.0))),
+            _ if text.trim().eq_ignore_ascii_case("never") => Ok(GrowAfter(None)),
+            _ => Err("expected a duration of up to 365d, such as 5min, or never"),
+        }
+    }
+}
+
+/// Parses the value of `--max-share-bytes`.
+pub fn parse_share_size(text: &str) -> Result<u64, &'static str> {
+    match text.parse() {
+        Ok(Size(bytes @ MIN_SHARE_BYTES..)) => Ok(bytes),
+        _ => Err("expected a size of at least 1MB, such as 100GB"),
+    }
 }
 
 /// Sends the log to standard error, and makes a panic end the process.

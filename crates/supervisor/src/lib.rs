@@ -1,7 +1,7 @@
 //! Starts and stops the computes of databases, and serves the API and the console.
 //!
 //! ```text
-//!  http ──▶ service ──▶ decide      which computes should exist; no I/O
+//!  http ──▶ service ──▶ decide      which computes should exist, and how volumes grow; no I/O
 //!              ├──────▶ driver      agents and their servers: `processes`, or the operator's pods
 //!              ├──────▶ volumes     the storage nodes, which also keep each database's record
 //!              └──────▶ keys        passwords, certificates, tokens
@@ -20,4 +20,4 @@ pub mod service;
 mod startup;
 pub mod volumes;
 
-pub use command_line::{main, parse_lifetime, prepare_process};
+pub use command_line::{GrowAfter, main, parse_lifetime, parse_share_size, prepare_process};

@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::command_line::Flags;
+use crate::decide::growth::GrowthSettings;
 use crate::http;
 use crate::keys::{self, Keys};
 use crate::processes::{self, Processes};
@@ -112,6 +113,10 @@ fn assemble(flags: Flags) -> Result<Parts> {
         quorumctl: quorumctl.clone(),
         node_timeout: NODE_TIMEOUT,
         replace_after: flags.replace_after.0,
+        growth: GrowthSettings {
+            grow_after: flags.grow_after.0,
+            max_share_bytes: flags.max_share_bytes,
+        },
         archive_credentials: optional(flags.archive_credentials)?,
         archive_key: optional(flags.archive_key)?,
     };

@@ -3,6 +3,7 @@
 mod commands;
 mod long;
 mod sleep;
+mod storage;
 
 use pg_quorum_tests::service::{Service, connect};
 use pg_quorum_tests::sql;

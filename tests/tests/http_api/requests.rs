@@ -14,6 +14,10 @@ fn a_bad_request_gets_a_problem_and_creates_nothing() {
     odd_names_are_refused(&http);
     errors_name_the_field_but_quote_no_value(&http);
     large_requests_are_refused(&http);
+    for (shares, expected) in [(2, "need an archive"), (4, "4 nodes in each")] {
+        let body = json!({"name": "a", "shares": shares}).to_string();
+        assert!(http.send(CREATE, &body).problem(409).contains(expected));
+    }
     http.get("/v1/other").problem(404);
     http.get("/v1/databases/absent").problem(404);
     http.send("PUT /v1/databases", "").problem(405);
@@ -55,6 +59,8 @@ fn errors_name_the_field_but_quote_no_value(http: &Http) {
             r#"{"name": "a", "policy": {"cpu": {"min": 2, "max": 1}}}"#,
             "min <= max",
         ),
+        (r#"{"name": "a", "quota_bytes": 500}"#, "invalid quota"),
+        (r#"{"name": "a", "shares": 3}"#, "1, 2, 4, 8 or 16"),
     ];
     for (body, expected) in cases {
         let message = http.send(CREATE, body).problem(400);

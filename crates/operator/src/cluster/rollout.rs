@@ -1,6 +1,6 @@
 //! Decides which storage node to replace next.
 //!
-//! Invariant: a node that works is stopped only while all nodes vote, for every volume.
+//! Invariant: a node that works is stopped only while all nodes vote, for every volume, and every share has its three zones.
 
 /// A storage node and its pod.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Finds out whether each node's copies vote. This opens no segment. Writers and the supervisor heal what is missing.
+//! Finds out whether each node's copies vote, or serve their shares. This opens no segment. Writers and the supervisor heal what is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +8,7 @@ use client::{
 };
 use futures::future::join_all;
 use quorum::catch_up::PeerReport;
+use quorum::shares::{ZONES, zones};
 use types::{SegmentMember, VolumeId, Way};
 
 use super::objects::pod_name;
@@ -66,10 +67,26 @@ impl Votes {
             {
                 continue;
             }
-            for member in &located.membership.members {
+            for member in located.membership.all_members() {
                 let is_announced = announced.contains(&(member.node.0.clone(), listed.volume));
                 if let Some(problem) = problem(&located, member, is_announced) {
                     votes.note(&member.node.0, format!("its copy of volume {listed} {problem}"));
+                }
+            }
+            // A holder that has a problem of its own is noted above. This finds a zone without any holder.
+            let membership = &located.membership;
+            for share in membership
+                .shares()
+                .into_iter()
+                .filter(|_| membership.has_shares())
+            {
+                if zones(membership, share, |_| true) < ZONES {
+                    for member in membership.holders(share) {
+                        votes.note(
+                            &member.node.0,
+                            format!("share {share} of volume {listed} lacks a zone"),
+                        );
+                    }
                 }
             }
         }
@@ -97,13 +114,18 @@ fn problem(located: &LocatedVolume, member: &SegmentMember, is_announced: bool) 
     let Some(status) = located.status(member.segment) else {
         return Some("is missing");
     };
+    let is_voter = located.membership.is_voter(member.segment);
     if member.way != Way::Stays {
-        Some("is being replaced")
+        Some(if is_voter {
+            "is being replaced"
+        } else {
+            "is joining or leaving its share"
+        })
     } else if !is_complete_copy(status) {
         Some("lacks pages, or cannot be written")
     } else if is_behind(located, status) {
         Some("is catching up")
-    } else if has_writer(located) && (status.lease_remaining.is_zero() || !is_announced) {
+    } else if is_voter && has_writer(located) && (status.lease_remaining.is_zero() || !is_announced) {
         // Peers keep a copy up to date even while the writer's DNS cache has the pod's former address. The lease alone does not
         // show that, because a node assumes one when it opens a segment.
         Some("has not been reached by its writer")

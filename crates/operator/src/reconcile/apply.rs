@@ -102,6 +102,9 @@ impl Reconciler {
                 self.service.resume_creation(name).await?;
             }
         }
+        if let Some(quota_bytes) = spec.quota_bytes()? {
+            self.service.ensure_quota(name, quota_bytes).await?;
+        }
         if spec.stopped {
             self.service.stop(name).await?;
         } else {
@@ -109,6 +112,10 @@ impl Reconciler {
                 self.service.start(name).await?;
             }
             self.apply_settings(name, spec).await?;
+        }
+        // Last, so that a lack of nodes holds up nothing else.
+        if let Some(wanted) = spec.wanted_shares()? {
+            self.service.ensure_shares(name, wanted).await?;
         }
         let generation = resource.metadata.generation;
         self.service
@@ -131,11 +138,15 @@ impl Reconciler {
             ..Binding::default()
         };
         let (name, postgres, policy) = (name.clone(), resource.spec.postgres, policy.into());
+        let quota_bytes = resource.spec.quota_bytes()?;
         let Some(source) = &resource.spec.source else {
             let request = Create {
                 name,
                 postgres,
                 policy,
+                quota_bytes,
+                shares: resource.spec.shares,
+                without_archive: resource.spec.without_archive == Some(true),
             };
             return self.service.create_for(binding, request).await.map(drop);
         };
@@ -150,6 +161,7 @@ impl Reconciler {
             name,
             time: source.time.clone(),
             policy,
+            quota_bytes,
         };
         self.service
             .branch_for(binding, &original.name, request)

@@ -6,11 +6,11 @@ use k8s_openapi::jiff::Timestamp;
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Client, Resource, ResourceExt};
 use supervisor::record::Record;
-use supervisor::service::Summary;
+use supervisor::service::{StorageSummary, Summary};
 
 use super::apply::is_applied;
 use crate::request::send;
-use crate::resource::{APPLIED, Database, DatabaseSpec, DatabaseStatus, DeletionPolicy, READY, State};
+use crate::resource::{APPLIED, Database, DatabaseSpec, DatabaseStatus, DeletionPolicy, Quota, READY, State};
 
 /// The API server's limit for an event.
 const MAX_MESSAGE_BYTES: usize = 1024;
@@ -48,7 +48,10 @@ pub fn new_status(resource: &Database, observation: &Observation<'_>) -> Option<
                 secret: observation.secret.clone().and_then(Result::ok),
                 pending_restart: Some(database.pending_restart.clone()).filter(|names| !names.is_empty()),
                 observed_generation: database.record.binding.generation,
-                conditions: Vec::new(),
+                ..new
+            };
+            if let Some(storage) = &database.storage {
+                note_storage(&mut new, storage);
             }
         }
     }
@@ -68,6 +71,18 @@ pub fn new_status(resource: &Database, observation: &Observation<'_>) -> Option<
         condition(APPLIED, applied(resource, observation)),
     ];
     (new != old).then_some(new)
+}
+
+fn note_storage(status: &mut DatabaseStatus, storage: &StorageSummary) {
+    let quota = storage.quota_bytes.map(|bytes| Quota::from(bytes).into());
+    // A closed volume does not report its size.
+    let known = status.quota_used_percent.filter(|_| status.quota == quota);
+    status.quota_used_percent = storage.quota_used_percent.map(u64::cast_signed).or(known);
+    status.quota = quota;
+    status.shares = Some(storage.share_count.into());
+    status.serving_zones = (storage.share_count > 1).then_some(storage.serving_zones as i64);
+    let split = || format!("splitting into {} shares", storage.share_count);
+    status.growth = storage.obstacle.clone().or(storage.is_splitting.then(split));
 }
 
 fn describe(state: State) -> &'static str {
@@ -232,6 +247,14 @@ mod tests {
             problem: None,
             fallback: None,
             pending_restart: Vec::new(),
+            storage: Some(StorageSummary {
+                quota_bytes: Some(1 << 30),
+                quota_used_percent: Some(40),
+                share_count: 4,
+                is_splitting: false,
+                serving_zones: 3,
+                obstacle: None,
+            }),
         };
         let mut resource: Database =
             from_value(json!({"metadata": {"uid": "first", "generation": 1}, "spec": {}})).unwrap();
@@ -245,6 +268,20 @@ mod tests {
         assert!(resource.status.as_ref().unwrap().holds(READY));
         assert_eq!(new_status(&resource, &observe(Some(&database), None)), None);
         assert_eq!(new_status(&resource, &observe(None, None)), None);
+    }
+
+    #[test]
+    fn the_status_keeps_the_use_of_a_quota_when_the_volume_closes() {
+        let (mut database, resource) = sleeper();
+        let status = resource.status.as_ref().unwrap();
+        assert_eq!(
+            (status.quota.as_deref(), status.quota_used_percent, status.shares),
+            (Some("1Gi"), Some(40), Some(4))
+        );
+        database.storage.as_mut().unwrap().quota_used_percent = None;
+        assert_eq!(new_status(&resource, &observe(Some(&database), None)), None);
+        database.storage = None;
+        assert_eq!(new_status(&resource, &observe(Some(&database), None)), None);
     }
 
     #[test]

@@ -44,6 +44,7 @@ impl Changes for Requests {
                 postgres: request.postgres,
                 ..DatabaseSpec::default()
             };
+            let spec = spec.with_storage(request.quota_bytes, request.shares, request.without_archive)?;
             reconciler
                 .declare(&name, spec.with_policy(request.policy.clone())?)
                 .await?;
@@ -67,6 +68,7 @@ impl Changes for Requests {
                 image: original.binding.image,
                 ..DatabaseSpec::default()
             };
+            let spec = spec.with_storage(request.quota_bytes, None, false)?;
             let policy = original.policy.with(request.policy.clone())?;
             reconciler
                 .declare(&name, spec.with_policy(policy.into())?)
@@ -187,6 +189,8 @@ impl Reconciler {
 
     async fn change(&self, name: &DatabaseName, change: Change) -> Result<(), Problem> {
         let before = self.require_resource(name).await?;
+        self.service.check_storage(name, &change).await?;
+        let quota_bytes = change.quota_bytes;
         let has_settings = !change.parameters.is_empty() || change.hba.is_some() || change.ident.is_some();
         if has_settings {
             supervisor::service::require_running(&self.require_record(name)?)?;
@@ -200,6 +204,10 @@ impl Reconciler {
                 self.rewrite(name, &resource, before.spec).await?;
             }
             return Err(problem);
+        }
+        // The same goes for `quorumctl volume set`.
+        if let Some(quota_bytes) = quota_bytes {
+            self.service.ensure_quota(name, quota_bytes).await?;
         }
         self.apply(name, &resource).await
     }

@@ -7,7 +7,7 @@ use super::Database;
 use super::values::rule;
 
 /// Name, type, path and priority. Only `-o wide` shows the priority 1.
-const COLUMNS: [(&str, &str, &str, u8); 11] = [
+const COLUMNS: [(&str, &str, &str, u8); 13] = [
     ("State", "string", ".status.state", 0),
     (
         "Ready",
@@ -27,6 +27,8 @@ const COLUMNS: [(&str, &str, &str, u8); 11] = [
     ("Age", "date", ".metadata.creationTimestamp", 0),
     ("Source", "string", ".spec.source.database", 1),
     ("Deletion", "string", ".spec.deletionPolicy", 1),
+    ("Shares", "integer", ".status.shares", 1),
+    ("Quota", "string", ".status.quota", 1),
     ("Volume", "string", ".status.volume", 1),
     (
         "Message",

@@ -13,3 +13,4 @@ mod values;
 pub use definition::definition;
 pub use spec::{Database, DatabaseSpec, DeletionPolicy, Source};
 pub use status::{APPLIED, DatabaseStatus, READY, State};
+pub use values::Quota;

@@ -6,9 +6,10 @@ use api::{Activity, Bounds, Change, Policy, PolicyChange, Problem};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use supervisor::volumes::{WantedShares, check_quota};
 
 use super::DatabaseStatus;
-use super::values::{self, Cores, Memory, Period, immutable};
+use super::values::{self, Cores, Memory, Period, Quota, immutable};
 
 /// The desired state of a database. All fields are optional.
 #[derive(Clone, PartialEq, Debug, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
@@ -71,6 +72,17 @@ pub struct DatabaseSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "values::roles")]
     pub ignored_roles: Option<Vec<String>>,
+    /// The limit for tables and indexes, such as 500Gi, or `none`. Without this field, the database keeps its quota.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "values::quota")]
+    pub quota: Option<Quota>,
+    /// The least number of shares. With more than one, each page has three copies instead of six. Shares are never merged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "values::shares")]
+    pub shares: Option<u32>,
+    /// Accepts shares although the chart has no archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub without_archive: Option<bool>,
     /// Parameters of PostgreSQL. Removing one resets it. A change restarts the computes if it has to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "values::parameters")]
@@ -171,6 +183,28 @@ impl DatabaseSpec {
         Ok(self)
     }
 
+    /// Returns the quota as the API takes it.
+    pub fn quota_bytes(&self) -> Result<Option<u64>, Problem> {
+        self.quota.as_ref().map(Quota::bytes).transpose()
+    }
+
+    pub fn wanted_shares(&self) -> Result<Option<WantedShares>, Problem> {
+        WantedShares::parse(self.shares, self.without_archive == Some(true))
+    }
+
+    pub fn with_storage(
+        mut self,
+        quota_bytes: Option<u64>,
+        shares: Option<u32>,
+        without_archive: bool,
+    ) -> Result<DatabaseSpec, Problem> {
+        check_quota(quota_bytes)?;
+        replace(&mut self.quota, quota_bytes.map(Quota::from));
+        replace(&mut self.shares, shares);
+        replace(&mut self.without_archive, without_archive.then_some(true));
+        self.wanted_shares().map(|_| self)
+    }
+
     pub fn with_change(mut self, change: Change) -> Result<DatabaseSpec, Problem> {
         for (name, value) in change.parameters {
             self.parameters
@@ -179,7 +213,11 @@ impl DatabaseSpec {
         }
         replace(&mut self.hba, change.hba);
         replace(&mut self.ident, change.ident);
-        self.with_policy(change.policy)
+        self.with_policy(change.policy)?.with_storage(
+            change.quota_bytes,
+            change.shares,
+            change.without_archive,
+        )
     }
 }
 
@@ -235,6 +273,20 @@ mod tests {
             from_value::<DatabaseSpec>(json!(spec)).unwrap().policy(),
             Ok(policy)
         );
+    }
+
+    #[test]
+    fn a_quota_and_shares_pass_through_a_spec() {
+        let change = |change| DatabaseSpec::default().with_change(from_value(change).unwrap());
+        let spec = change(json!({"quota_bytes": 500_u64 << 30, "shares": 4})).unwrap();
+        assert_eq!((&json!(spec)["quota"], spec.shares), (&json!("500Gi"), Some(4)));
+        assert_eq!(spec.quota_bytes(), Ok(Some(500 << 30)));
+        assert_eq!(
+            change(json!({"quota_bytes": 0})).unwrap().quota_bytes(),
+            Ok(Some(0))
+        );
+        assert_eq!(change(json!({})).unwrap().quota_bytes(), Ok(None));
+        assert!(change(json!({"shares": 3})).is_err() && change(json!({"quota_bytes": 5})).is_err());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The fields that the operator writes. None of them changes while a database sleeps.
+//! The fields that the operator writes. While a database sleeps, only those about its storage can change.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use schemars::JsonSchema;
@@ -27,6 +27,16 @@ pub struct DatabaseStatus {
     pub secret: Option<String>,
     /// Parameters whose new values take effect at the next start.
     pub pending_restart: Option<Vec<String>>,
+    /// The limit for tables and indexes.
+    pub quota: Option<String>,
+    /// The part of the quota that was used when the database was last open.
+    pub quota_used_percent: Option<i64>,
+    /// The number of shares, which growth may have raised above the spec's. During a split, this is its aim.
+    pub shares: Option<i64>,
+    /// The fewest zones that serve any share. It is absent without shares.
+    pub serving_zones: Option<i64>,
+    /// The split that is under way, or the reason why the database cannot grow.
+    pub growth: Option<String>,
     /// The last generation of the spec that was applied completely.
     pub observed_generation: Option<i64>,
     /// Ready: clients can connect with the Secret's URI. Applied: the database matches the spec.

@@ -3,7 +3,7 @@
 //! The rules repeat the limits of [`api::Policy`], so that `kubectl apply` reports a mistake. The types accept any text, because
 //! one resource that cannot be decoded would fail the list of all.
 
-use api::{Activity, Problem};
+use api::{Activity, Layout, Problem};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,7 @@ const DECIMAL_UNITS: [(&str, u64); 4] = [
 ];
 const TIME_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 const NEVER: &str = "never";
+const NONE: &str = "none";
 const PERIOD_RULE: &str = "self.matches('^([0-9]{1,11}(ms|s|m|h))+$') && duration(self) <= duration('8760h')";
 
 /// Such as `2`, `"0.5"` or `500m`.
@@ -28,6 +29,10 @@ pub struct Cores(IntOrString);
 /// Such as `512Mi`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Memory(String);
+
+/// Such as `500Gi`, or `none`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Quota(String);
 
 /// Such as `1h30m`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -76,6 +81,34 @@ impl Memory {
 impl From<u64> for Memory {
     fn from(bytes: u64) -> Memory {
         Memory(with_unit(bytes, &BINARY_UNITS))
+    }
+}
+
+impl Quota {
+    /// Returns 0 for none, as the API does.
+    pub fn bytes(&self) -> Result<u64, Problem> {
+        if self.0 == NONE {
+            return Ok(0);
+        }
+        match Memory(self.0.clone()).bytes()? {
+            bytes @ Layout::MIN_QUOTA_BYTES..=Layout::MAX_QUOTA_BYTES => Ok(bytes),
+            _ => Err(Problem::invalid("invalid quota: expected at least 1Mi, or none")),
+        }
+    }
+}
+
+impl From<u64> for Quota {
+    fn from(bytes: u64) -> Quota {
+        Quota(match bytes {
+            0 => NONE.to_owned(),
+            _ => with_unit(bytes, &BINARY_UNITS),
+        })
+    }
+}
+
+impl From<Quota> for String {
+    fn from(quota: Quota) -> String {
+        quota.0
     }
 }
 
@@ -162,6 +195,20 @@ pub fn memory(_: &mut SchemaGenerator) -> Schema {
             .join(" && "),
         "expected 64Mi <= min <= max <= 16Ti, and a max of at least 256Mi",
     )
+}
+
+pub fn quota(_: &mut SchemaGenerator) -> Schema {
+    let check = format!("self == '{NONE}' || !quantity('1Mi').isGreaterThan(quantity(self))");
+    json_schema!({
+        "type": "string",
+        "maxLength": 32,
+        "pattern": r"^(none|[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|k|M|G|T)?)$",
+        "x-kubernetes-validations": [rule(&check, "expected at least 1Mi, or none")],
+    })
+}
+
+pub fn shares(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": "integer", "enum": [1, 2, 4, 8, 16]})
 }
 
 pub fn replicas(_: &mut SchemaGenerator) -> Schema {

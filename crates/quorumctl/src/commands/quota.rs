@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::str::FromStr;
 
 use anyhow::{Context, Result};
+use api::Layout;
 use clap::Args;
 use client::{locate_volume, set_quota};
 use input::Size;
@@ -12,11 +13,6 @@ use serde_json::json;
 
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text};
-
-/// A smaller quota probably lacks its unit.
-const MIN_BYTES: u64 = 1 << 20;
-/// The largest `bigint`.
-const MAX_BYTES: u64 = i64::MAX.cast_unsigned();
 
 /// The value of `--quota`: a number of bytes, or none.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +23,9 @@ impl FromStr for QuotaFlag {
 
     fn from_str(text: &str) -> Result<QuotaFlag, Self::Err> {
         match text.parse() {
-            Ok(Size(bytes @ MIN_BYTES..=MAX_BYTES)) => Ok(QuotaFlag(NonZeroU64::new(bytes))),
+            Ok(Size(bytes @ Layout::MIN_QUOTA_BYTES..=Layout::MAX_QUOTA_BYTES)) => {
+                Ok(QuotaFlag(NonZeroU64::new(bytes)))
+            }
             _ if text.trim().eq_ignore_ascii_case("none") => Ok(QuotaFlag(None)),
             _ => Err("expected a size of at least 1MB, such as 500GB, or none"),
         }

@@ -125,6 +125,25 @@ await step("a new password replaces the old one", async () => {
   assert.throws(() => psql(old, "TABLE t"), /password authentication failed/);
 });
 
+await step("a database gets a quota, and shares only if it accepts the lack of an archive", async () => {
+  await follow("Settings");
+  await fill("Quota in GB", "1.5");
+  await button("Save quota").click();
+  await see("Saved.", card("Quota"));
+  await fill("Number of shares", "2");
+  await button("Split").click();
+  await see("need an archive", card("Shares"));
+  await card("Shares").getByRole("checkbox").check();
+  await button("Split").click();
+  await see("Now 2", card("Shares"));
+  await follow("Overview");
+  await see("Quota: 1.5 GB", card("Storage"));
+  await card("Storage")
+    .getByRole("row", { name: /^1\/2 .* 3 of 3/ })
+    .waitFor();
+  await checkLayout("shares");
+});
+
 await step("a database stops, starts, and sleeps while the console shows it", async () => {
   await button("Stop").click();
   await confirm("Stop");

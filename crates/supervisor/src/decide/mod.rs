@@ -2,8 +2,11 @@
 //!
 //! A [`Planner`] may be replaced with a new one at any moment, and any command may be lost. It does not decide who writes: a
 //! compute that it starts as a writer gets the volume only if no other server holds the lease.
+//!
+//! [`growth`] decides in the same way which volumes to split and which segments to move.
 
 mod backoff;
+pub mod growth;
 mod planner;
 mod replicas;
 mod rollout;

@@ -65,7 +65,7 @@ async fn show(State(service): State<Service>, Name(name): Name) -> Answer<Databa
     Ok(Json(service.show(&name).await?))
 }
 
-/// Change a database's policy, parameters or access rules.
+/// Change a database's policy, parameters, access rules, quota or shares.
 #[utoipa::path(patch, path = "/v1/databases/{name}", params(Name),
     request_body(content = Option<Change>, example = json!({"parameters": {"work_mem": "64MB"}})),
     responses((status = OK, body = Database), Failure))]

@@ -1,12 +1,13 @@
 //! The operations with which the operator binds databases to its resources.
 
 use agent::messages::Phase;
-use api::{DatabaseName, Problem, State};
+use api::{DatabaseName, Layout, Problem, State};
 
 use super::Service;
 use super::database::{Database, compute_name};
 use super::describe::state;
 use crate::record::{Record, Stage};
+use crate::volumes::Volumes;
 
 /// The parts of a database's state that do not change with its load. They are cheap to poll.
 #[derive(Clone, PartialEq, Debug)]
@@ -21,9 +22,38 @@ pub struct Summary {
     /// The explanation, if the writer has not started with its new parameters.
     pub fallback: Option<String>,
     pub pending_restart: Vec<String>,
+    /// `None` until the nodes have answered.
+    pub storage: Option<StorageSummary>,
 }
 
-fn summarize(database: &Database) -> Summary {
+/// The parts of a [`Layout`] that rarely change.
+#[derive(Clone, PartialEq, Debug)]
+pub struct StorageSummary {
+    pub quota_bytes: Option<u64>,
+    pub quota_used_percent: Option<u64>,
+    pub share_count: u32,
+    pub is_splitting: bool,
+    /// The fewest zones that serve any share.
+    pub serving_zones: usize,
+    pub obstacle: Option<String>,
+}
+
+impl From<Layout> for StorageSummary {
+    fn from(layout: Layout) -> StorageSummary {
+        let usage = layout.quota_used_bytes.zip(layout.quota_bytes);
+        StorageSummary {
+            quota_bytes: layout.quota_bytes,
+            quota_used_percent: usage.map(|(used, limit)| used.saturating_mul(100) / limit),
+            share_count: layout.share_count,
+            is_splitting: layout.is_splitting,
+            serving_zones: layout.shares.iter().map(|share| share.zones).min().unwrap_or(0),
+            obstacle: layout.obstacle,
+        }
+    }
+}
+
+fn summarize(database: &Database, volumes: &Volumes) -> Summary {
+    let storage = volumes.layout(database.volume).map(Into::into);
     let (record, status) = (database.record(), database.status.borrow());
     let replicas = status
         .computes
@@ -37,6 +67,7 @@ fn summarize(database: &Database) -> Summary {
         problem: status.problem.clone().filter(|_| status.is_awake),
         fallback: status.fallback(),
         pending_restart: status.pending_restart(),
+        storage,
         record,
     }
 }
@@ -44,11 +75,15 @@ fn summarize(database: &Database) -> Summary {
 impl Service {
     /// Returns the known databases. There may be others until [`Service::load`] has succeeded.
     pub fn summaries(&self) -> Vec<Summary> {
-        self.all().iter().map(|database| summarize(database)).collect()
+        self.all()
+            .iter()
+            .map(|database| summarize(database, &self.parts.volumes))
+            .collect()
     }
 
     pub fn summary(&self, name: &DatabaseName) -> Option<Summary> {
-        self.get(name).as_deref().map(summarize)
+        self.get(name)
+            .map(|database| summarize(&database, &self.parts.volumes))
     }
 
     /// Changes a record at any stage, and waits for no compute.
@@ -68,7 +103,7 @@ impl Service {
     pub async fn resume_creation(&self, name: &DatabaseName) -> Result<(), Problem> {
         self.in_turn(name, |service, name| async move {
             let database = service.find(&name).await?;
-            service.finish_creation(&database).await.map(drop)
+            service.finish_creation(&database, None).await.map(drop)
         })
         .await
     }

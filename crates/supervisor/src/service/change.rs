@@ -9,6 +9,7 @@ use quorum::succession::{ServerReport, ServerState};
 use super::Service;
 use super::database::{Database, OPERATION_TIMEOUT, Status, compute_name};
 use crate::record::{Record, Stage};
+use crate::volumes::WantedShares;
 
 fn conflict(record: &Record, state: &str) -> Problem {
     Problem::conflict(format!("database {} {state}", record.name))
@@ -60,14 +61,18 @@ fn no_successor(servers: &[ServerReport], failure: Option<String>) -> Problem {
 impl Service {
     pub async fn change(&self, name: &DatabaseName, change: Change) -> Result<api::Database, Problem> {
         self.operate(name, move |service, database| async move {
+            let record = database.record();
+            service.check_storage(&record.name, &change).await?;
             let Change {
                 policy,
                 parameters,
                 hba,
                 ident,
                 defer_restart,
+                quota_bytes,
+                shares,
+                without_archive,
             } = change;
-            let record = database.record();
             let policy = record.policy.clone().with(policy)?;
             if policy.is_managed && !record.policy.is_managed {
                 service.installed(Some(record.postgres.into()))?;
@@ -91,8 +96,11 @@ impl Service {
                 let has_fallen_back = has_parameters && database.status.borrow().fallback().is_some();
                 restarts = (!pending.is_empty() || has_fallen_back) && !defer_restart && policy.is_managed;
             }
-            let is_managed = policy.is_managed;
+            let (is_managed, volumes) = (policy.is_managed, &service.parts.volumes);
             service.update(&database, |record| record.policy = policy).await?;
+            if let Some(quota_bytes) = quota_bytes {
+                volumes.set_quota(record.volume, quota_bytes).await?;
+            }
             if restarts {
                 database.planner.lock().restart();
                 let _writer = database.await_writer().await?;
@@ -102,7 +110,10 @@ impl Service {
             } else if !is_managed {
                 database.await_stop().await?;
             }
-            Ok(())
+            match WantedShares::parse(shares, without_archive)? {
+                Some(wanted) => volumes.begin_split(record.volume, wanted.count).await,
+                None => Ok(()),
+            }
         })
         .await
     }

@@ -12,6 +12,7 @@ use super::database::Database;
 use super::meter::now_ms;
 use crate::decide::Slot;
 use crate::record::{Binding, Record, Stage};
+use crate::volumes::{WantedShares, check_quota};
 
 const DEFAULT_SUPERUSER: &str = "postgres";
 
@@ -62,6 +63,8 @@ impl Service {
     /// Creates a database that belongs to a resource from its first record on.
     pub async fn create_for(&self, binding: Binding, request: Create) -> Result<Access, Problem> {
         let policy = managed_policy(Policy::default(), &request.policy)?;
+        check_quota(request.quota_bytes)?;
+        let shares = WantedShares::parse(request.shares, request.without_archive)?;
         let postgres = self.installed(request.postgres)?;
         self.load().await?;
         self.in_turn(&request.name, move |service, name| async move {
@@ -71,16 +74,21 @@ impl Service {
                     && (request.postgres.is_none() || record.postgres == postgres)
             };
             let database = match service.repeated(&name, request.policy, is_same)? {
-                Some(database) => database,
+                Some(database) => {
+                    service
+                        .require_same_storage(&database.record(), request.quota_bytes, request.shares)
+                        .await?;
+                    database
+                }
                 None => {
                     let record = Record {
                         binding,
                         ..new_record(name, postgres, policy)
                     };
-                    service.insert(service.parts.volumes.create(record).await?)
+                    service.insert(service.parts.volumes.create_with_shares(record, shares).await?)
                 }
             };
-            service.finish_creation(&database).await
+            service.finish_creation(&database, request.quota_bytes).await
         })
         .await
     }
@@ -97,6 +105,7 @@ impl Service {
     ) -> Result<Access, Problem> {
         let original = self.find(name).await?.record();
         require_complete(&original)?;
+        check_quota(request.quota_bytes)?;
         let policy = managed_policy(original.policy, &request.policy)?;
         let record = Record {
             origin: Some(Origin {
@@ -116,7 +125,12 @@ impl Service {
             let database = match service.repeated(&name, request.policy, |existing| {
                 fork_point(existing) == fork_point(&record)
             })? {
-                Some(database) => database,
+                Some(database) => {
+                    service
+                        .require_same_storage(&database.record(), request.quota_bytes, None)
+                        .await?;
+                    database
+                }
                 None => service.insert(
                     service
                         .parts
@@ -125,7 +139,7 @@ impl Service {
                         .await?,
                 ),
             };
-            service.finish_creation(&database).await
+            service.finish_creation(&database, request.quota_bytes).await
         })
         .await
     }
@@ -273,10 +287,24 @@ impl Service {
         Err(Problem::conflict(format!("database {name} {obstacle}")))
     }
 
-    pub(super) async fn finish_creation(&self, database: &Database) -> Result<Access, Problem> {
+    pub(super) async fn finish_creation(
+        &self,
+        database: &Database,
+        quota_bytes: Option<u64>,
+    ) -> Result<Access, Problem> {
         let record = database.record();
         if record.stage == Stage::Creating {
+            let _demand = database.writer_demand.add();
+            if let Some(quota_bytes) = quota_bytes {
+                // CREATE DATABASE fails above a quota. So a new cluster gets its quota afterwards, and a branch replaces its original's before.
+                if record.origin.is_none() {
+                    self.set_role(database, record.password_generation).await?;
+                }
+                self.parts.volumes.set_quota(record.volume, quota_bytes).await?;
+            }
             self.set_password(database, record.password_generation).await?;
+            // The last survey may be older than the volume. If this one fails, a later one provides the layout.
+            drop(self.parts.volumes.current_layout(record.volume).await);
             tracing::info!(database = %record.name, volume = %record.volume, "created");
         }
         Ok(self.access_of(&database.record()))
@@ -284,6 +312,16 @@ impl Service {
 
     /// Makes the URI with this generation of the password work. The record follows the role, so a repetition sets the same one.
     pub(super) async fn set_password(&self, database: &Database, generation: u64) -> Result<(), Problem> {
+        let _demand = database.writer_demand.add();
+        self.set_role(database, generation).await?;
+        self.update(database, |record| {
+            (record.stage, record.password_generation) = (Stage::Ready, generation)
+        })
+        .await
+    }
+
+    /// Gives the role this generation of the password, and creates it and its database if they are missing.
+    async fn set_role(&self, database: &Database, generation: u64) -> Result<(), Problem> {
         let (writer, _demand) = database.await_writer().await?;
         let alteration = Alteration::Password {
             role: APP.to_owned(),
@@ -293,10 +331,7 @@ impl Service {
         self.parts
             .driver
             .alter(database.volume, writer, alteration)
-            .await?;
-        self.update(database, |record| {
-            (record.stage, record.password_generation) = (Stage::Ready, generation)
-        })
-        .await
+            .await
+            .map(drop)
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use agent::messages::Phase;
 use api::{
-    Access, AwakeReason, Compute, ComputeState, DatabaseName, Diagnosis, Finding, FindingStatus, Logs,
-    Problem, READER_SUFFIX, Sample, State, Storage, Usage,
+    Access, AwakeReason, Compute, ComputeState, DatabaseName, Diagnosis, Finding, FindingStatus, Layout,
+    Logs, Problem, READER_SUFFIX, Sample, State, Storage, Usage,
 };
 use quorum::succession::{ServerReport, ServerState};
 
@@ -62,12 +62,21 @@ impl Service {
         self.parts.volumes.storage(self.find(name).await?.volume).await
     }
 
-    /// Adds the databases that cannot start, or not with their parameters, to the findings about the volumes.
+    /// Adds the databases that cannot start, or not with their parameters, or cannot grow, to the findings about the volumes.
     pub async fn doctor(&self) -> Result<Diagnosis, Problem> {
         let mut diagnosis = self.parts.volumes.doctor().await?;
         for database in self.all() {
             let fallback = database.status.borrow().fallback();
             let database = self.describe(&database);
+            let obstacle = database.layout.and_then(|layout| layout.obstacle);
+            diagnosis.findings.extend(obstacle.map(|message| Finding {
+                check: "growth".to_owned(),
+                status: FindingStatus::Problem,
+                volume: Some(database.volume),
+                volume_name: Some(database.name.to_string()),
+                message,
+                remedy: Some("do as the message says; the supervisor continues by itself".to_owned()),
+            }));
             diagnosis
                 .findings
                 .extend(database.problem.or(fallback).map(|message| Finding {
@@ -115,6 +124,10 @@ impl Service {
         {
             warnings.insert(format!("cannot renew the credentials: {error:#}"));
         }
+        let layout = self.parts.volumes.layout(record.volume);
+        if layout.as_ref().is_some_and(Layout::is_over_quota) {
+            warnings.insert("the database exceeds its quota, so tables cannot grow: drop or truncate some, or raise the quota".to_owned());
+        }
         let usage = database.meter.lock().usage();
         api::Database {
             volume: record.volume.0,
@@ -132,6 +145,7 @@ impl Service {
                 storage_bytes: self.parts.volumes.stored_bytes(record.volume),
                 ..usage
             },
+            layout,
             name: record.name,
             origin: record.origin,
             policy: record.policy,

@@ -13,9 +13,10 @@ mod endpoint;
 mod gateways;
 mod meter;
 mod registry;
+mod storage;
 mod turns;
 
-pub use bindings::Summary;
+pub use bindings::{StorageSummary, Summary};
 pub use change::require_running;
 pub use endpoint::Endpoint;
 pub use registry::{Parts, Service};

@@ -50,7 +50,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Starts the tasks of all databases, and those that find and heal volumes.
+    /// Starts the tasks of all databases, and those that find, heal and grow volumes.
     pub fn run(parts: Parts) -> Service {
         let service = Service {
             parts: Arc::new(parts),
@@ -63,6 +63,7 @@ impl Service {
             .registry
             .send_modify(|registry| registry.is_loaded = !registry.databases.is_empty());
         tokio::spawn(service.parts.volumes.clone().keep_healing());
+        tokio::spawn(service.parts.volumes.clone().keep_growing());
         tokio::spawn(service.clone().keep_discovering());
         service
     }

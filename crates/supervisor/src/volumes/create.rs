@@ -7,15 +7,18 @@
 //! because a pod loses its notes.
 
 use api::{DatabaseName, Problem};
-use client::{Copies, LocatedVolume, NewClone, NodeReport, clone_volume, create_volume, with_name_lock};
+use client::{
+    Copies, LocatedVolume, NewClone, NodeReport, clone_volume, create_volume_with_shares, with_name_lock,
+};
 use quorum::segment::ANY_CLUSTER;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
-use types::{VolumeId, VolumeName};
+use types::{ShareCount, VolumeId, VolumeName};
 
 use super::Volumes;
 use super::handle::OTHER_KEYS_REMEDY;
+use super::layout::WantedShares;
 use super::point_in_time::resolve_time;
 use super::survey::Survey;
 use crate::record::{Record, Stage};
@@ -45,7 +48,23 @@ impl Volumes {
     /// # Errors
     /// `conflict` if the name is taken; `unavailable` unless six nodes are ready.
     pub async fn create(&self, record: Record) -> Result<Record, Problem> {
-        self.establish(record, Source::Empty).await
+        self.create_with_shares(record, None).await
+    }
+
+    /// Like [`Volumes::create`], with a node in each zone for each share.
+    ///
+    /// # Errors
+    /// Also `conflict` if the shares lack nodes or an archive.
+    pub async fn create_with_shares(
+        &self,
+        record: Record,
+        shares: Option<WantedShares>,
+    ) -> Result<Record, Problem> {
+        if let Some(wanted) = shares {
+            wanted.check_new_volume(&self.refresh().await?.reports)?;
+        }
+        let count = shares.map_or(ShareCount::ONE, |wanted| wanted.count);
+        self.establish(record, Source::Empty, Some(count)).await
     }
 
     /// Like [`Volumes::create`], with the content of `original`, now or at an earlier time. Four nodes are enough.
@@ -63,10 +82,16 @@ impl Volumes {
             origin.time.clone_from(&time);
         }
         let source = time.map_or(Source::Present(original), |time| Source::Past(original, time));
-        self.establish(record, source).await
+        self.establish(record, source, None).await
     }
 
-    async fn establish(&self, mut record: Record, source: Source) -> Result<Record, Problem> {
+    /// Without `shares`, the volume has those of its source.
+    async fn establish(
+        &self,
+        mut record: Record,
+        source: Source,
+        shares: Option<ShareCount>,
+    ) -> Result<Record, Problem> {
         let name: VolumeName = record.name.as_str().parse().map_err(Problem::invalid)?;
         let survey = self.refresh().await?;
         if let Some(known) = self.catalog().records().find(|known| known.name == record.name) {
@@ -77,7 +102,7 @@ impl Volumes {
         }
         record.stage = Stage::Creating;
         record.volume = self
-            .resume(&survey, &record.name, &source)?
+            .resume(&survey, &record.name, &source, shares)?
             .unwrap_or_else(|| self.sign(record.volume, &record.name, &source));
         let volume = record.volume;
         self.clear_name(&survey, &name, volume).await?;
@@ -86,7 +111,7 @@ impl Volumes {
             self.catalog()
                 .save_intent(&record.name, &intent)
                 .map_err(Problem::unavailable)?;
-            if let Err(problem) = self.make(&intent, &name).await {
+            if let Err(problem) = self.make(&intent, &name, shares.unwrap_or_default()).await {
                 if problem.kind == api::ProblemKind::Invalid {
                     self.catalog().remove_intent(&record.name);
                     self.0.keys.forget(volume);
@@ -103,6 +128,7 @@ impl Volumes {
         survey: &Survey,
         name: &DatabaseName,
         source: &Source,
+        shares: Option<ShareCount>,
     ) -> Result<Option<VolumeId>, Problem> {
         let mut catalog = self.catalog();
         let noted = catalog
@@ -128,6 +154,7 @@ impl Volumes {
         };
         let is_usable = located.map_or(!survey.lists(earlier), |it| {
             Copies::of(&it.reports).iter().any(is_finished)
+                && shares.is_none_or(|count| count == it.membership.share_count)
         });
         if has_same_source && is_usable {
             return Ok(Some(earlier));
@@ -177,10 +204,12 @@ impl Volumes {
         Ok(())
     }
 
-    async fn make(&self, intent: &Intent, name: &VolumeName) -> Result<(), Problem> {
+    async fn make(&self, intent: &Intent, name: &VolumeName, shares: ShareCount) -> Result<(), Problem> {
         let config = self.config(Some(intent.volume))?;
         let made = match &intent.source {
-            Source::Empty => with_name_lock(&config, name, self.make_empty(intent.volume, name)).await,
+            Source::Empty => {
+                with_name_lock(&config, name, self.make_empty(intent.volume, name, shares)).await
+            }
             Source::Present(original) => {
                 with_name_lock(&config, name, self.make_clone(intent.volume, name, *original)).await
             }
@@ -192,11 +221,23 @@ impl Volumes {
         made.map_err(Problem::unavailable)?
     }
 
-    async fn make_empty(&self, volume: VolumeId, name: &VolumeName) -> Result<(), Problem> {
+    async fn make_empty(
+        &self,
+        volume: VolumeId,
+        name: &VolumeName,
+        shares: ShareCount,
+    ) -> Result<(), Problem> {
         let (config, name) = (self.config(Some(volume))?, name.clone());
         // The future is not `Send`.
-        let create =
-            move || Handle::current().block_on(create_volume(&config, ANY_CLUSTER, Some(&name), &|_| {}));
+        let create = move || {
+            Handle::current().block_on(create_volume_with_shares(
+                &config,
+                ANY_CLUSTER,
+                Some(&name),
+                shares,
+                &|_| {},
+            ))
+        };
         let created = spawn_blocking(create).await.map_err(Problem::unavailable)?;
         created.map(drop).map_err(Problem::unavailable)
     }

@@ -18,6 +18,7 @@ impl Volumes {
     /// # Errors
     /// `conflict` while a writer runs; `unavailable` if too few nodes answer.
     pub async fn delete(&self, volume: VolumeId) -> Result<(), Problem> {
+        self.0.steps.cancel(volume);
         let record = self.catalog().get(volume).cloned();
         if let Some(record) = record {
             self.save(&Record {

@@ -12,7 +12,9 @@ use types::{PgMajor, VolumeId, VolumeName};
 
 use super::catalog::Catalog;
 use super::servers::ServerLists;
+use super::steps::Steps;
 use super::survey::Survey;
+use crate::decide::growth::GrowthSettings;
 use crate::keys::Keys;
 use crate::record::{Record, Stage};
 
@@ -27,6 +29,7 @@ pub struct Options {
     pub node_timeout: Duration,
     /// How long a member may be unavailable before it is replaced.
     pub replace_after: Duration,
+    pub growth: GrowthSettings,
     pub archive_credentials: Option<PathBuf>,
     pub archive_key: Option<PathBuf>,
 }
@@ -42,6 +45,7 @@ pub(super) struct Shared {
     pub last_survey: Mutex<Option<Arc<Survey>>>,
     pub last_diagnosis: AsyncMutex<Option<(Instant, Diagnosis)>>,
     pub server_lists: ServerLists,
+    pub steps: Steps,
     catalog: Mutex<Catalog>,
 }
 
@@ -57,6 +61,7 @@ impl Volumes {
             last_survey: Mutex::default(),
             last_diagnosis: AsyncMutex::default(),
             server_lists: ServerLists::default(),
+            steps: Steps::default(),
         })))
     }
 

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use api::{CopyState, Problem};
-use client::{LocatedVolume, rank_nodes};
+use client::{LocatedVolume, rank_successors};
 use quorum::segment::SegmentState;
 use quorum::writer::heal::Cause;
 use tokio::task::JoinHandle;
-use types::{SegmentId, SegmentMember, VolumeId};
+use types::{SegmentId, SegmentMember, VolumeId, Way};
 
 use super::Volumes;
 use super::quorumctl::run;
@@ -75,6 +75,8 @@ impl Volumes {
     }
 
     async fn heal(&self, volume: VolumeId, replace_after: Duration) -> Result<(), Problem> {
+        // Two maintainers would take the volume from each other.
+        self.0.steps.cancel(volume);
         let mut command = self.quorumctl(Some(volume))?;
         command.args(["heal", "--replace-after", &replace_after.as_secs().to_string()]);
         let outcome = run(command).await?;
@@ -96,7 +98,7 @@ impl Schedule {
             .values()
             .filter(|located| located.has_write_quorum())
         {
-            for member in &located.membership.members {
+            for member in located.membership.all_members() {
                 if is_unavailable(located, member) {
                     let since = before.get(&member.segment).copied().unwrap_or(survey.began);
                     self.unavailable_since.insert(member.segment, since);
@@ -112,6 +114,7 @@ impl Schedule {
             let work = self.healing(
                 survey.located.get(&record.volume)?,
                 volumes.0.options.replace_after,
+                volumes.0.steps.running(record.volume).is_some(),
             )?;
             Some((record.volume, work))
         });
@@ -121,23 +124,30 @@ impl Schedule {
             .collect()
     }
 
-    fn healing(&self, located: &LocatedVolume, mut replace_after: Duration) -> Option<Work> {
+    /// A split or a move that `is_running` heals as well, but replaces no silent member.
+    fn healing(
+        &self,
+        located: &LocatedVolume,
+        mut replace_after: Duration,
+        is_running: bool,
+    ) -> Option<Work> {
         if located.is_leased()
             || !located.has_write_quorum()
             || located.members().all(|(_, status)| status.base.is_none())
         {
             return None;
         }
-        let (members, wait) = (&located.membership.members, replace_after);
-        let mut can_help = located.membership.is_joint();
-        for member in members {
+        let (membership, wait) = (&located.membership, replace_after);
+        let is_changing = membership.all_members().any(|member| member.way != Way::Stays);
+        let mut can_help = is_changing && !is_running;
+        for member in membership.all_members() {
             can_help |= match self.unavailable_since.get(&member.segment) {
                 Some(since) if since.elapsed() < wait => return None,
                 Some(_) => {
                     replace_after = Duration::ZERO;
-                    !rank_nodes(member, &Cause::Unavailable, members, &located.reports).is_empty()
+                    !rank_successors(membership, member, &Cause::Unavailable, &located.reports).is_empty()
                 }
-                None => is_incomplete(located, member),
+                None => !is_running && is_incomplete(located, member),
             };
         }
         can_help.then_some(Work::Heal { replace_after })
@@ -181,10 +191,11 @@ fn is_unavailable(located: &LocatedVolume, member: &SegmentMember) -> bool {
     }
 }
 
-/// Whether a member lacks pages, log or the newest record.
+/// Whether a member lacks pages or log, or a voter the newest record.
 fn is_incomplete(located: &LocatedVolume, member: &SegmentMember) -> bool {
     !matches!(state(located, member), CopyState::Complete | CopyState::Closed)
         || located
             .status(member.segment)
+            .filter(|_| located.membership.is_voter(member.segment))
             .is_some_and(|status| status.record.as_ref() != located.record())
 }

@@ -6,19 +6,25 @@
 //! * `create`, `point_in_time`, `delete`: volumes come and go
 //! * `servers`, `storage`, `doctor`: their state
 //! * `healing`: the replacement of members while there is no writer
+//! * `layout`: quotas and shares
+//! * `growth`, `steps`: splits and moves
 //! * `quorumctl`: runs that program
 
 mod catalog;
 mod create;
 mod delete;
 mod doctor;
+mod growth;
 mod handle;
 mod healing;
+mod layout;
 mod point_in_time;
 mod quorumctl;
 mod servers;
+mod steps;
 mod storage;
 mod survey;
 
 pub use handle::{Options, Volumes};
+pub use layout::{WantedShares, check_quota};
 pub use point_in_time::resolve_time;

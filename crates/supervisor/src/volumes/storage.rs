@@ -31,13 +31,8 @@ impl Volumes {
             )));
         };
         let epochs = located.members().map(|(_, status)| status.started.number);
-        let mut copies = Vec::from_iter(
-            located
-                .membership
-                .members
-                .iter()
-                .map(|member| copy(located, member)),
-        );
+        let members = located.membership.all_members();
+        let mut copies = Vec::from_iter(members.map(|member| copy(located, member)));
         copies.sort_by(|one, other| (&one.zone, &one.node).cmp(&(&other.zone, &other.node)));
         Ok(Storage {
             epoch: epochs.max().unwrap_or(0),
@@ -46,15 +41,18 @@ impl Volumes {
         })
     }
 
-    /// Returns the size of the largest copy, as of the last survey.
+    /// Returns the size of the largest copy, as of the last survey. With shares, that is the largest copy of each, and one log.
     pub fn stored_bytes(&self, volume: VolumeId) -> Option<u64> {
         let survey = self.0.last_survey.lock().clone()?;
-        survey
-            .located
-            .get(&volume)?
+        let located = survey.located.get(&volume)?;
+        if !located.membership.has_shares() {
+            return located.members().map(|(_, status)| bytes(status)).max();
+        }
+        let log_bytes = located
             .members()
-            .map(|(_, status)| bytes(status))
-            .max()
+            .map(|(_, status)| status.counters.log_bytes)
+            .max()?;
+        Some(log_bytes + located.shares().iter().map(|share| share.bytes).sum::<u64>())
     }
 }
 
@@ -93,6 +91,8 @@ fn copy(located: &LocatedVolume, member: &SegmentMember) -> SegmentCopy {
         progress: status
             .filter(|status| status.copy_bytes > 0)
             .map(|status| (status.copied_bytes as f64 / status.copy_bytes as f64).min(1.0)),
+        share: located.membership.has_shares().then(|| member.share.to_string()),
+        is_page_member: located.membership.is_page_member(member.segment),
     }
 }
 

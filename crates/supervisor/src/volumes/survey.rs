@@ -15,6 +15,7 @@ const MAX_SILENT: usize = 2;
 
 pub struct Survey {
     pub began: Instant,
+    pub reports: Vec<NodeReport>,
     /// Includes the volumes whose segments are all too damaged to be located.
     pub listed: VolumeList,
     pub located: BTreeMap<VolumeId, LocatedVolume>,
@@ -24,12 +25,12 @@ pub struct Survey {
 }
 
 impl Survey {
-    fn of(reports: &[NodeReport], began: Instant) -> Survey {
-        let listed = VolumeList::of(reports);
+    fn of(reports: Vec<NodeReport>, began: Instant) -> Survey {
+        let listed = VolumeList::of(&reports);
         let located = listed
             .0
             .iter()
-            .filter_map(|listed| Some((listed.volume, LocatedVolume::among(reports, listed.volume)?)));
+            .filter_map(|listed| Some((listed.volume, LocatedVolume::among(&reports, listed.volume)?)));
         let silent = Vec::from_iter(
             reports
                 .iter()
@@ -41,6 +42,7 @@ impl Survey {
             listed,
             answered: reports.len() - silent.len(),
             silent,
+            reports,
         }
     }
 
@@ -99,7 +101,7 @@ impl Volumes {
         let (began, mut config) = (Instant::now(), self.config(None)?);
         config.transport.timeouts.request = self.0.options.node_timeout;
         let reports = watch.query(&config).await.map_err(Problem::unavailable)?;
-        let survey = Arc::new(Survey::of(&reports, began));
+        let survey = Arc::new(Survey::of(reports, began));
         *self.0.last_survey.lock() = Some(Arc::clone(&survey));
         Ok(survey)
     }

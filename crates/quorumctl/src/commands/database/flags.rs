@@ -1,15 +1,18 @@
 //! The commands and their flags.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use api::{Change, DatabaseName, Logs, PolicyChange};
 use archive::Timestamp;
 use clap::{Args, Subcommand, value_parser};
+use types::ShareCount;
 
 use super::policy::PolicyFlags;
 use super::supervisors::SupervisorFlags;
+use crate::commands::quota::QuotaFlag;
 
 #[derive(Args, Debug)]
 #[command(
@@ -44,6 +47,8 @@ pub enum Request {
         #[arg(long, value_name = "VERSION")]
         postgres: Option<u32>,
         #[command(flatten)]
+        storage: StorageFlags,
+        #[command(flatten)]
         policy: PolicyFlags,
     },
     /// Copy a database as it is now or was at a time, and print the copy's URI
@@ -55,10 +60,13 @@ pub enum Request {
         /// Leave out the transactions that ended after this time, such as '2026-03-01 14:30+01' or '10 minutes ago'
         #[arg(long)]
         time: Option<Timestamp>,
+        /// Limit the total size of the copy's tables and indexes [default: the original's quota]
+        #[arg(long, value_name = "SIZE|none")]
+        quota: Option<QuotaFlag>,
         #[command(flatten)]
         policy: PolicyFlags,
     },
-    /// Change a database's policy, parameters or access rules
+    /// Change a database's policy, parameters, access rules, quota or shares
     #[command(
         after_help = "Example:\n  quorumctl database set shop work_mem=64MB --replicas 1:3 --hba pg_hba.conf"
     )]
@@ -117,6 +125,24 @@ pub struct Named {
 }
 
 #[derive(Args, Debug)]
+pub struct StorageFlags {
+    /// Limit the total size of the database's tables and indexes
+    #[arg(long, value_name = "SIZE|none")]
+    pub quota: Option<QuotaFlag>,
+    /// Divide the pages into 2, 4, 8 or 16 shares, with three copies of each instead of six; shares are never merged
+    #[arg(long, value_name = "N")]
+    pub shares: Option<ShareCount>,
+    /// Accept shares although the nodes have no archive
+    #[arg(long, requires = "shares")]
+    pub without_archive: bool,
+}
+
+/// Returns a quota as the API takes it.
+pub fn quota_bytes(flag: Option<QuotaFlag>) -> Option<u64> {
+    flag.map(|QuotaFlag(bytes)| bytes.map_or(0, NonZeroU64::get))
+}
+
+#[derive(Args, Debug)]
 pub struct AdoptFlags {
     /// The new database
     pub name: DatabaseName,
@@ -150,6 +176,8 @@ pub struct SetFlags {
     #[arg(long)]
     no_restart: bool,
     #[command(flatten)]
+    storage: StorageFlags,
+    #[command(flatten)]
     policy: PolicyFlags,
 }
 
@@ -165,8 +193,9 @@ impl SetFlags {
             ensure!(earlier.is_none(), "the parameter {name:?} is given twice");
         }
         let (policy, has_file) = (self.policy.change(), self.hba.is_some() || self.ident.is_some());
+        let has_storage = self.storage.quota.is_some() || self.storage.shares.is_some();
         ensure!(
-            has_file || !parameters.is_empty() || policy != PolicyChange::default(),
+            has_file || has_storage || !parameters.is_empty() || policy != PolicyChange::default(),
             "nothing to change: expected PARAMETER=VALUE, or a flag such as --sleep-after"
         );
         ensure!(
@@ -179,6 +208,9 @@ impl SetFlags {
             hba: self.hba.as_deref().map(read).transpose()?,
             ident: self.ident.as_deref().map(read).transpose()?,
             defer_restart: self.no_restart,
+            quota_bytes: quota_bytes(self.storage.quota),
+            shares: self.storage.shares.map(u32::from),
+            without_archive: self.storage.without_archive,
         })
     }
 }

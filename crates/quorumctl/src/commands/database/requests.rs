@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use api::{Access, Adopt, Branch, Client, Create, Database, DatabaseName, Failover, Logs, Method};
 use serde::Serialize;
 
-use super::flags::{Action, AdoptFlags, DatabaseCommand, Named, Request};
+use super::flags::{Action, AdoptFlags, DatabaseCommand, Named, Request, quota_bytes};
 use super::text;
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
@@ -54,12 +54,16 @@ impl Session {
             Request::Create {
                 name,
                 postgres,
+                storage,
                 policy,
             } => {
                 let body = Create {
                     name: name.clone(),
                     postgres: *postgres,
                     policy: policy.change(),
+                    quota_bytes: quota_bytes(storage.quota),
+                    shares: storage.shares.map(u32::from),
+                    without_archive: storage.without_archive,
                 };
                 self.print(client.send(Method::POST, DATABASES, &body).await?, text::uri)
             }
@@ -67,12 +71,14 @@ impl Session {
                 original,
                 name,
                 time,
+                quota,
                 policy,
             } => {
                 let body = Branch {
                     name: name.clone(),
                     time: time.map(text::rfc3339),
                     policy: policy.change(),
+                    quota_bytes: quota_bytes(*quota),
                 };
                 let access = client
                     .send(Method::POST, &path(original, "/branches"), &body)

@@ -1,9 +1,13 @@
 //! The supervisor's answers as text for people.
 
-use api::{Access, Bounds, Compute, ComputeState, Database, Policy, Usage};
+use std::num::NonZeroU64;
+
+use api::{Access, Bounds, Compute, ComputeState, Database, Layout, Policy, ShareCopies, Usage};
 use archive::Timestamp;
+use quorum::quota::QuotaUsage;
 use serde::Serialize;
 
+use crate::commands::quota;
 use crate::output::{bytes, table};
 
 /// Escapes the characters that control a terminal or the direction of text. Any client can write to a server's log.
@@ -103,7 +107,14 @@ pub fn show(database: &Database) -> String {
         field("volume", [database.volume]),
         field("branch of", origin),
     ];
-    let mut sections = vec![summary.concat(), policy(&database.policy), usage(&database.usage)];
+    let layout = database.layout.as_ref();
+    let used = usage(&database.usage) + &layout.map(limits).unwrap_or_default();
+    let mut sections = vec![summary.concat(), policy(&database.policy), used];
+    sections.extend(
+        layout
+            .filter(|layout| layout.shares.len() > 1)
+            .map(|layout| shares(&layout.shares)),
+    );
     if !database.computes.is_empty() {
         sections.push(computes(&database.computes));
     }
@@ -111,7 +122,40 @@ pub fn show(database: &Database) -> String {
 }
 
 fn problems(database: &Database) -> String {
-    field("problem", &database.problem) + &field("needs restart", commas(&database.pending_restart))
+    let layout = database.layout.as_ref();
+    [
+        field("problem", &database.problem),
+        field("needs restart", commas(&database.pending_restart)),
+        field("storage", layout.and_then(|layout| layout.activity.as_ref())),
+        field("cannot grow", layout.and_then(|layout| layout.obstacle.as_ref())),
+    ]
+    .concat()
+}
+
+fn limits(layout: &Layout) -> String {
+    let usage = layout
+        .quota_bytes
+        .and_then(NonZeroU64::new)
+        .map(|limit_bytes| QuotaUsage {
+            limit_bytes,
+            used_bytes: layout.quota_used_bytes,
+        });
+    field("quota", [quota::describe(usage)]) + &field("shares", [layout.share_count])
+}
+
+fn shares(shares: &[ShareCopies]) -> String {
+    let row = |share: &ShareCopies| {
+        vec![
+            share.share.clone(),
+            bytes(share.bytes),
+            share.zones.to_string(),
+            share.holders.join(", "),
+        ]
+    };
+    table(
+        &["SHARE", "SIZE", "ZONES", "HOLDERS"],
+        &Vec::from_iter(shares.iter().map(row)),
+    )
 }
 
 fn policy(policy: &Policy) -> String {

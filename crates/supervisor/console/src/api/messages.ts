@@ -39,6 +39,16 @@ export interface Usage {
   storage_bytes: number | null;
 }
 
+export interface Layout {
+  quota_bytes: number | null;
+  quota_used_bytes: number | null;
+  share_count: number;
+  is_splitting: boolean;
+  shares: { share: string; holders: string[]; zones: number; bytes: number }[];
+  activity: string | null;
+  obstacle: string | null;
+}
+
 export interface Database {
   name: string;
   volume: string;
@@ -55,6 +65,7 @@ export interface Database {
   warnings: string[];
   pending_restart: string[];
   usage: Usage;
+  layout: Layout | null;
 }
 
 export interface Access {
@@ -81,6 +92,8 @@ export interface SegmentCopy {
   bytes: number;
   behind_bytes: number;
   progress: number | null;
+  share: string | null;
+  is_page_member: boolean;
 }
 
 export interface Storage {

@@ -1,9 +1,9 @@
-// The copies of a database's volume, by zone.
+// The copies of a database's volume by zone, its shares and its quota.
 
 import { usePoll } from "../api/hooks";
-import type { Database, SegmentCopy, Storage } from "../api/messages";
-import { bytes } from "../format";
-import { Badge, Card, Loading, Notice, TONES } from "../ui/basics";
+import type { Database, Layout, SegmentCopy, Storage } from "../api/messages";
+import { bytes, capitalize } from "../format";
+import { Badge, Card, Loading, Notice, Table, TONES } from "../ui/basics";
 
 const INTERVAL_MS = 2000;
 
@@ -21,6 +21,7 @@ export function Copies({ database }: { database: Database }) {
       {data?.has_write_quorum === false && !error && (
         <Notice>There is no write quorum. Commits wait until four copies are available.</Notice>
       )}
+      {database.layout && <Growth {...database.layout} />}
       {!data && !error && <Loading />}
       <div class={error ? "columns stale" : "columns"}>
         {zones.map((zone) => (
@@ -36,7 +37,38 @@ export function Copies({ database }: { database: Database }) {
           </div>
         ))}
       </div>
+      {database.layout && database.layout.shares.length > 1 && <Shares {...database.layout} />}
     </Card>
+  );
+}
+
+function Growth({ quota_bytes, quota_used_bytes, activity, obstacle }: Layout) {
+  return (
+    <>
+      <Notice tone="busy">{activity && capitalize(activity)}</Notice>
+      <Notice tone="warn">{obstacle && capitalize(obstacle)}</Notice>
+      {quota_bytes !== null && (
+        <p>
+          Quota: {bytes(quota_bytes)}
+          {quota_used_bytes !== null && `, of which ${bytes(quota_used_bytes)} are used`}
+        </p>
+      )}
+    </>
+  );
+}
+
+function Shares({ shares }: Layout) {
+  return (
+    <Table columns={["Share", "Size", "Serving zones", "Holders"]}>
+      {shares.map((share) => (
+        <tr key={share.share}>
+          <td>{share.share}</td>
+          <td>{bytes(share.bytes)}</td>
+          <td>{share.zones} of 3</td>
+          <td>{share.holders.join(", ")}</td>
+        </tr>
+      ))}
+    </Table>
   );
 }
 
@@ -51,6 +83,14 @@ function Copy(copy: SegmentCopy) {
         <Badge status={copy.state} />
       </div>
       {copy.state === "healing" && <progress aria-label="Healing" value={copy.progress ?? undefined} />}
+      {copy.share && (
+        <div>
+          <small>
+            Share {copy.share}
+            {copy.is_page_member && ", does not vote"}
+          </small>
+        </div>
+      )}
       {copy.detail && <small>{copy.detail}</small>}
     </li>
   );

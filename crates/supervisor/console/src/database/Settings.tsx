@@ -1,11 +1,12 @@
-// Changes of a database's policy, parameters and password, and its deletion.
+// Changes of a database's policy, quota, shares, parameters and password, and its deletion.
 
 import { useState } from "preact/hooks";
 import { change } from "../api/client";
-import type { Database } from "../api/messages";
+import type { Database, Layout } from "../api/messages";
 import { Card } from "../ui/basics";
 import { Checkbox, Field, Form, text } from "../ui/forms";
 import type { DialogName } from "./dialogs";
+import { QuotaField, readQuota, readShares, ShareFields } from "./layout";
 import { PolicyFields, readChange } from "./policy";
 
 export function Settings({ database, open }: { database: Database; open: (dialog: DialogName) => void }) {
@@ -29,6 +30,7 @@ export function Settings({ database, open }: { database: Database; open: (dialog
           <PolicyFields policy={saved} />
         </Form>
       </Card>
+      {database.layout && <Storage path={path} layout={database.layout} />}
       {database.policy.is_managed && (
         <Card title="PostgreSQL parameters">
           <Form action="Set parameter" done="Saved." onSubmit={setParameter}>
@@ -57,5 +59,25 @@ export function Settings({ database, open }: { database: Database; open: (dialog
         </Card>
       </div>
     </>
+  );
+}
+
+function Storage({ path, layout }: { path: string; layout: Layout }) {
+  const [initial] = useState(layout);
+  const saveQuota = (form: FormData) => change("PATCH", path, { quota_bytes: readQuota(form) });
+  const split = (form: FormData) => change("PATCH", path, readShares(form));
+  return (
+    <div class="pair">
+      <Card title="Quota">
+        <Form action="Save quota" done="Saved." onSubmit={saveQuota}>
+          <QuotaField layout={initial} />
+        </Form>
+      </Card>
+      <Card title="Shares" aside={`Now ${layout.share_count}`}>
+        <Form action="Split" done="The overview shows the progress." onSubmit={split}>
+          <ShareFields layout={layout} />
+        </Form>
+      </Card>
+    </div>
   );
 }

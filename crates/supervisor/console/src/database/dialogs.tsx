@@ -5,6 +5,7 @@ import { change } from "../api/client";
 import type { Database } from "../api/messages";
 import { link } from "../tree";
 import { Dialog, Field, text } from "../ui/forms";
+import { QuotaField, readQuota, readShares, ShareFields } from "./layout";
 import { CapacityFields, readCapacity } from "./policy";
 
 interface Props {
@@ -43,6 +44,8 @@ export function CreateDialog({ databases, onClose }: Omit<Props, "database">) {
     create("databases", form, databases, {
       policy: readCapacity(form),
       postgres: Number(text(form, "postgres")) || null,
+      quota_bytes: readQuota(form) || null,
+      ...readShares(form),
     });
   return (
     <Dialog title="New database" action="Create" onSubmit={submit} onClose={onClose}>
@@ -53,6 +56,13 @@ export function CreateDialog({ databases, onClose }: Omit<Props, "database">) {
           <small>Empty fields get the defaults. You can change the capacity later.</small>
           <Field label="Major version of PostgreSQL" name="postgres" type="number" min={1} />
           <CapacityFields />
+        </div>
+      </details>
+      <details>
+        <summary>Quota and shares</summary>
+        <div class="stack">
+          <QuotaField />
+          <ShareFields />
         </div>
       </details>
     </Dialog>
