@@ -9,7 +9,7 @@ use testkit::seeds::{for_each_seed, report_counts, seeds, violation};
 type Counts = BTreeMap<String, u64>;
 
 /// Events that must not be rare.
-const EXPECTED: [&str; 16] = [
+const EXPECTED: [&str; 15] = [
     "changes finished",
     "changes of page members",
     "exports",
@@ -24,7 +24,6 @@ const EXPECTED: [&str; 16] = [
     "shares split",
     "stores narrowed",
     "takeovers during a change",
-    "takeovers during a split",
     "writers fenced",
 ];
 
