@@ -3,11 +3,12 @@
 //! Each round changes another random half of the pages, so that no file of the store becomes garbage as a whole. The
 //! table keeps its size. The log is left out, because its size is a setting.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
-use deployment::{NodeProcess, ShutdownMode};
+use deployment::ShutdownMode;
 
 use super::figure::Figures;
 use super::kernel::{first_number, require_free};
@@ -42,34 +43,39 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         rig.server.stop(ShutdownMode::Fast)
     })?;
     rig.server.start()?;
-    let live = store_megabytes(&rig.nodes[0])?;
+    let live = store_megabytes(&rig.nodes[0].data())?;
     let mut largest: f64 = 0.0;
     for round in 1..=ROUNDS {
         psql(&rig.server, &format!("{update} AND random() < 0.5"))?;
         wait_until_applied(&rig)?;
-        let size = settled_megabytes(&rig.nodes[0])?;
+        let size = settled_megabytes(&rig.nodes[0].data())?;
         report::detail(&format!(
             "round {round}: {size:.0} MB, of which {live:.0} MB are live"
         ));
         largest = largest.max(size);
     }
-    figures.compare("rewrite_store", settled_megabytes(&rig.nodes[0])?, live, "MB")?;
+    figures.compare(
+        "rewrite_store",
+        settled_megabytes(&rig.nodes[0].data())?,
+        live,
+        "MB",
+    )?;
     figures.compare("rewrite_store_largest", largest, live, "MB")
 }
 
-/// Returns the disk space of a node, apart from its log.
-fn store_megabytes(node: &NodeProcess) -> Result<f64> {
+/// Returns the disk space of a directory, apart from the log.
+fn store_megabytes(directory: &Path) -> Result<f64> {
     let mut du = Command::new("du");
     du.args(["--summarize", "--block-size=1", "--exclude=log"]);
-    du.arg(node.data());
+    du.arg(directory);
     // It fails if a file is removed just then.
     Ok(first_number(&mut du).or_else(|_| first_number(&mut du))? / 1e6)
 }
 
-pub fn settled_megabytes(node: &NodeProcess) -> Result<f64> {
+pub fn settled_megabytes(directory: &Path) -> Result<f64> {
     let mut before = 0.0;
     loop {
-        let size = store_megabytes(node)?;
+        let size = store_megabytes(directory)?;
         if (size - before).abs() < 1.0 {
             return Ok(size);
         }

@@ -206,7 +206,7 @@ fn stores_mb(rig: &Rig) -> Result<Vec<f64>> {
         let sizes = Vec::from_iter(
             rig.nodes
                 .iter()
-                .map(|node| scope.spawn(|| settled_megabytes(node))),
+                .map(|node| scope.spawn(|| settled_megabytes(&node.segment_dir().join("derived")))),
         );
         sizes
             .into_iter()
