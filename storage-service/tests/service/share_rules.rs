@@ -125,6 +125,8 @@ async fn voters_keep_and_offer_the_log_that_two_absent_holders_lack() {
     let (holders, others) = create(&six).await;
     let mut writer = six.import_into_created().await;
     let donor = six.segment(others[0]);
+    // The first trim after this hold removes all that it may.
+    let hold = donor.log().hold(BASE);
     write_some_files(&mut writer).await;
     let before = write_some_files(&mut writer).await;
     wait_until("the donor knows that all have this log", || {
@@ -134,11 +136,11 @@ async fn voters_keep_and_offer_the_log_that_two_absent_holders_lack() {
         six.stop_node(node).await;
     }
     let end = write_some_files(&mut writer).await;
-    // A node keeps the WAL segment that its pages have reached.
-    writer.write_a_wal_segment();
+    write_some_files(&mut writer).await;
     wait_until("the donor needs none of that log for its own pages", || {
         derived(&six, others[0]).log_floor() >= end
     });
+    drop(hold);
     wait_until("the donor has trimmed its log", || donor.log().begin() > BASE);
     assert!(donor.log().begin() <= before);
     assert!(offered_begin(&six, &writer.attachment, others[0], others[1]) <= before);
