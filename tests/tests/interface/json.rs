@@ -19,7 +19,7 @@ const NOT_RUN: [&str; 6] = [
 ];
 
 /// Commands and their arguments, for a volume that is archived and has a replica. Paths are in the cluster's directory.
-const RUNS: [(&str, &str); 29] = [
+const RUNS: [(&str, &str); 30] = [
     ("pki init", "--dir pki"),
     ("pki node", "--dir pki --host 127.0.0.1"),
     ("pki compute", "--dir pki"),
