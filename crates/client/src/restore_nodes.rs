@@ -19,7 +19,7 @@ pub enum RestoreNodesError {
     #[error("a restore needs four nodes that are ready, of six with at most two in a zone:\n{}", .0.join("\n"))]
     TooFew(Vec<String>),
     #[error(
-        "a restore in {count} shares needs {count} nodes in each of three zones, of which at most {count} may be down:\n{}",
+        "a restore in {count} shares needs {count} nodes in each of three zones, and each share may lack one of its three nodes:\n{}",
         problems.join("\n")
     )]
     TooFewForShares {

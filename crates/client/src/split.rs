@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quorum::writer::heal::{SplitObstacle, SplitStep, plan_split};
-use types::{Membership, NodeName, SegmentMember, ShareCount, Way};
+use types::{Membership, NodeName, SegmentMember, Share, ShareCount, Way};
 
 use crate::heal::{candidates_for_shares, send_split_order};
 use crate::locate::locate;
@@ -235,7 +235,11 @@ fn is_settled(located: &LocatedVolume) -> bool {
 fn remaining_work(located: &LocatedVolume, count: ShareCount) -> Option<String> {
     let members = || located.membership.all_members();
     let shares = BTreeSet::from_iter(members().map(|member| member.share));
-    let done = shares.iter().filter(|share| share.count() >= count).count();
+    // A half that is still being copied is also in its parent.
+    let has_parent = |half: Share| shares.iter().any(|other| *other != half && other.covers(half));
+    let done = (shares.iter())
+        .filter(|share| share.count() >= count && !has_parent(**share))
+        .count();
     let is_split = located.membership.widest_share().count() >= count;
     let mut parts = Vec::new();
     for member in members() {

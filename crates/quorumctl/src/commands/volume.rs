@@ -324,9 +324,9 @@ impl VolumeRow {
     }
 
     fn shares_text(&self) -> String {
-        let split = match self.is_splitting {
-            true => format!(", being split into {}", self.share_count),
-            false => String::new(),
+        let count = match self.is_splitting {
+            true => format!("being split into {}", self.share_count),
+            false => self.shares.len().to_string(),
         };
         let cells = |row: &SegmentRow, role: &str| {
             [row.cells(), vec![row.share.to_string(), role.to_owned()]].concat()
@@ -334,8 +334,7 @@ impl VolumeRow {
         let voters = self.segments.iter().map(|row| cells(row, "voter"));
         let others = self.page_members.iter().map(|row| cells(row, "page member"));
         format!(
-            "shares      {}{split}\n\n{}\n{}",
-            self.shares.len(),
+            "shares      {count}\n\n{}\n{}",
             table(
                 &["NODE", "AZ", "ADDRESS", "STATE", "SCL", "SHARE", "ROLE"],
                 &Vec::from_iter(voters.chain(others))

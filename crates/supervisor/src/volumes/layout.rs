@@ -108,7 +108,7 @@ fn activity(located: &LocatedVolume, running: Option<Step>) -> Option<String> {
     let membership = &located.membership;
     let count = membership.share_count;
     let mut text = if membership.is_splitting() {
-        format!("{}: {} so far", Step::Split(count), membership.shares().len())
+        Step::Split(count).to_string()
     } else if is_splitting(located) {
         format!(
             "{}: the holders delete the pages that they have given up",

@@ -66,8 +66,8 @@ fn unfinished_split(located: &LocatedVolume) -> Option<Finding> {
     if !membership.is_splitting() {
         return None;
     }
-    let (count, reached) = (membership.share_count, membership.shares().len());
-    let message = format!("the split into {count} shares is unfinished, with {reached} so far");
+    let count = membership.share_count;
+    let message = format!("the split into {count} shares is unfinished");
     Some(match SplitPlan::of(located, count) {
         Ok(_) => Finding::problem(
             Check::Shares,

@@ -153,10 +153,11 @@ fn copies(located: &LocatedVolume) -> Vec<Finding> {
     for (_, status) in located.holders() {
         let (node, lag) = (&status.node, vdl.bytes_since(status.scl));
         if !status.message.is_empty() {
-            found.push(problem(
-                format!("{node}: {}", status.message),
-                "see that node's log; quorumctl node replace moves its copy",
-            ));
+            let remedy = match status.copy_bytes {
+                0 => "see that node's log; quorumctl node replace moves its copy",
+                _ => "wait until it has the pages; if it makes no progress, see that node's log",
+            };
+            found.push(problem(format!("{node}: {}", status.message), remedy));
         } else if lag > MAX_LAG_BYTES {
             found.push(problem(
                 format!("{node} lacks {} of log", bytes(lag)),
