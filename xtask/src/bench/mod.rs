@@ -18,6 +18,7 @@ mod epochs;
 mod facts;
 mod failover;
 mod figure;
+mod forwarding;
 mod heal;
 mod idle_volumes;
 mod import;
@@ -179,7 +180,7 @@ const USUAL: Range<usize> = 0..9;
 /// Each of these names stands for all benchmarks that begin with it.
 const GROUPS: [&str; 2] = ["serverless", "workday"];
 
-const BENCHMARKS: [(&str, Benchmark); 53] = [
+const BENCHMARKS: [(&str, Benchmark); 54] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -222,6 +223,7 @@ const BENCHMARKS: [(&str, Benchmark); 53] = [
     ("lag", lag::run),
     ("replica-redo", replica_redo::run),
     ("replica-cost", replica_cost::run),
+    ("forwarding", forwarding::run),
     ("attach-replica", attach_replica::run),
     ("failover", failover::run),
     ("transaction-state", transaction_state::run),
