@@ -307,9 +307,11 @@ impl Session {
         match transaction.commit() {
             Ok(()) => Ok(()),
             // If the server answers with an error, it has not written the commit record. If it ends the connection
-            // (class 57P), the outcome of the commit is unknown.
+            // (class 57P), or a replica has lost the writer (08007), the outcome of the commit is unknown.
             Err(error) => match error.as_db_error() {
-                Some(db) if !db.code().code().starts_with("57P") => Err(Failure::Absent(error)),
+                Some(db) if !db.code().code().starts_with("57P") && db.code().code() != "08007" => {
+                    Err(Failure::Absent(error))
+                }
                 _ => Err(Failure::Unknown),
             },
         }

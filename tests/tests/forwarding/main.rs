@@ -5,6 +5,7 @@
 #[expect(dead_code, reason = "the suite `failovers` uses the rest")]
 #[path = "../failovers/group.rs"]
 mod group;
+mod long;
 mod rig;
 
 use pg_quorum_tests::sql::{connect, execute, value};

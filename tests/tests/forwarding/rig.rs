@@ -1,16 +1,18 @@
-//! A writer with replicas that forward, and cases that share them.
+//! A writer with replicas that forward.
 
 use deployment::{Server, Settings};
 use pg_quorum_tests::cluster::Plan;
-use pg_quorum_tests::replica::catch_up;
+use pg_quorum_tests::replica::{catch_up, wait_until};
 use pg_quorum_tests::sql::{connect, execute, value};
+use pg_quorum_tests::wait_for;
 use postgres::Client;
 use postgres::error::DbError;
 
-use crate::group::Group;
+use crate::group::{Group, PATIENCE};
 
 /// The parameter of a URI that turns forwarding on.
 pub const FORWARDING: &str = "options=-c%20pg_quorum.forward_writes%3Don";
+pub const MAX_CONNECTIONS: usize = 60;
 
 pub struct Rig {
     pub group: Group,
@@ -22,7 +24,7 @@ impl Rig {
         let settings = Settings::default()
             // On a busy machine, a replica may lag by more than the default.
             .with("pg_quorum.forward_wait", "60s")
-            .with("max_connections", 60)
+            .with("max_connections", MAX_CONNECTIONS)
             .with("autovacuum", "off");
         let plan = Plan {
             warms_cache: true,
@@ -45,7 +47,13 @@ impl Rig {
 
     /// Opens a session on a replica, with forwarding on.
     pub fn session(&self, replica: usize) -> Client {
-        connect(&format!("{}?{FORWARDING}", self.replica(replica).uri()))
+        connect(&self.uri("postgres", replica))
+    }
+
+    /// Returns the URI of a replica, with forwarding on.
+    pub fn uri(&self, user: &str, replica: usize) -> String {
+        let port = self.replica(replica).port;
+        format!("postgresql://{user}@127.0.0.1:{port}/postgres?{FORWARDING}")
     }
 
     /// Runs statements on the writer, and waits until all replicas have replayed them.
@@ -55,6 +63,54 @@ impl Rig {
         for replica in &self.group.replicas {
             catch_up(&mut writer, &mut connect(&replica.uri()));
         }
+    }
+
+    /// Changes a setting of all servers. The value must be in the form that SHOW prints.
+    pub fn configure(&self, name: &str, setting: &str) {
+        for server in self.group.servers() {
+            let settings = Settings::default().with(name, setting);
+            server.configure(&settings).expect("write postgresql.conf");
+            execute(&mut connect(&server.uri()), "SELECT pg_reload_conf()");
+            wait_for(name, PATIENCE, || {
+                value(&mut connect(&server.uri()), &format!("SHOW {name}")) == setting
+            });
+        }
+    }
+
+    pub fn pause_replay(&self, replica: usize) {
+        let mut client = connect(&self.replica(replica).uri());
+        execute(&mut client, "SELECT pg_wal_replay_pause()");
+        wait_until(&mut client, "SELECT pg_get_wal_replay_pause_state() = 'paused'");
+    }
+
+    /// Also waits until the replica has caught up.
+    pub fn resume_replay(&self, replica: usize) {
+        let mut client = connect(&self.replica(replica).uri());
+        execute(&mut client, "SELECT pg_wal_replay_resume()");
+        catch_up(&mut self.writer(), &mut client);
+    }
+
+    /// Waits until a query on the writer returns true.
+    pub fn wait_on_writer(&self, query: &str) {
+        wait_until(&mut self.writer(), query);
+    }
+
+    /// Waits until a session on the writer waits for a lock.
+    pub fn wait_for_a_lock_wait(&self) {
+        self.wait_on_writer("SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)");
+    }
+
+    /// Ends all sessions, and empties the schema `public`.
+    pub fn clear(&self) {
+        for server in self.group.servers() {
+            wait_until(
+                &mut connect(&server.uri()),
+                "SELECT count(pg_terminate_backend(pid)) = 0 FROM pg_stat_activity
+                 WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
+            );
+        }
+        (0..self.group.replicas.len()).for_each(|replica| self.resume_replay(replica));
+        self.define("DROP SCHEMA public CASCADE; CREATE SCHEMA public; GRANT ALL ON SCHEMA public TO PUBLIC");
     }
 
     /// Whether the session's next query, which only reads, runs on the writer.

@@ -32,7 +32,7 @@ pub use extension::{install_extension, sql_files};
 pub use extension_packages::install_extension_packages;
 pub use guest::prepare_guest;
 pub use kubernetes::{build_operator, cargo_for_operator, check_chart, install_kubernetes};
-pub use packages::{install_packages, install_tools};
+pub use packages::{install_django, install_packages, install_tools};
 pub use postgres_source::prepare_postgres_source;
 pub use release::install_release;
 pub use repository::source_entries;

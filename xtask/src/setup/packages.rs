@@ -30,6 +30,8 @@ const BUILD_PACKAGES: [&str; 11] = [
     "tini",
     "xz-utils",
 ];
+/// For the application in the long tests of the suite `forwarding`.
+const DJANGO_PACKAGES: [&str; 2] = ["python3-django", "python3-psycopg2"];
 /// Debian creates a cluster on port 5432 when the server package is installed, unless a file in this directory prevents
 /// it.
 const CREATECLUSTER_DIRECTORY: &str = "/etc/postgresql-common/createcluster.d";
@@ -87,6 +89,14 @@ pub fn install_tools(packages: &[&str]) -> Result<()> {
     report::step(&format!("Installing {} (apt-get)", missing.join(", ")));
     apt_get(&["update", "-q"])?;
     apt_install(&missing)
+}
+
+/// Installs Django and its driver, if they are missing.
+///
+/// # Errors
+/// As for [`install_tools`].
+pub fn install_django() -> Result<()> {
+    install_tools(&DJANGO_PACKAGES)
 }
 
 fn install_server() -> Result<()> {

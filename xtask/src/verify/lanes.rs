@@ -100,7 +100,7 @@ impl Runner {
     /// Returns false if the suite cannot be prepared. It has failed then, and the others still run.
     fn prepare(&self, suite: &Suite) -> bool {
         suite
-            .prepare()
+            .prepare(self.length)
             .map_err(|error| self.count(&failure(suite, &error)))
             .is_ok()
     }

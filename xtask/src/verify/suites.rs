@@ -243,7 +243,7 @@ impl Suite {
     ///
     /// # Errors
     /// The failure of any of these steps.
-    pub fn prepare(&self) -> Result<()> {
+    pub fn prepare(&self, length: Length) -> Result<()> {
         let (name, major) = match self {
             Suite::System { name, major, .. } => (name.as_str(), *major),
             Suite::Unit => return deployment::run(unit_tests().arg("--no-run")),
@@ -252,7 +252,8 @@ impl Suite {
         if !SELF_CONTAINED.contains(&name) {
             setup::prepare_postgres(major)?;
         }
-        if NEED_POSTGRES_SOURCE.contains(&name) {
+        let has_long_forwarding_tests = name == "forwarding" && length != Length::Short;
+        if NEED_POSTGRES_SOURCE.contains(&name) || has_long_forwarding_tests {
             setup::prepare_postgres_source(&setup::install_postgres(major)?)?;
         }
         match name {
@@ -267,6 +268,7 @@ impl Suite {
                 setup::install_tools(&DRIVER_PACKAGES)
             }
             "extensions" => setup::install_extension_packages(|_| true),
+            "forwarding" if has_long_forwarding_tests => setup::install_django(),
             "images" => package::prepare_images_test(major),
             "kubelet" => {
                 setup::install_kubernetes()?;

@@ -1,0 +1,215 @@
+//! What a client learns when something interferes with its commit: success, a true failure, or that the outcome is unknown.
+
+use std::thread::{self, JoinHandle};
+
+use deployment::{Signal, kill};
+use pg_quorum_tests::replica::wait_until;
+use pg_quorum_tests::sql::{backend_pid, cancel, connect, execute, value};
+use postgres::Client;
+
+use crate::group::start;
+use crate::rig::Rig;
+
+/// A commit that has inserted into `slow` waits for the advisory lock 1.
+const SCHEMA: &str = "
+    CREATE TABLE slow (id int); CREATE TABLE bystander (id int);
+    CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
+    CREATE CONSTRAINT TRIGGER hold AFTER INSERT ON slow INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION hold()";
+
+#[derive(PartialEq, Eq, Debug)]
+enum Outcome {
+    Committed,
+    /// With the SQLSTATE.
+    Failed(String),
+    /// The session has ended with 08007.
+    Unknown,
+    /// The session has ended without an error.
+    Disconnected,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Interference {
+    Cancel,
+    Terminate,
+    StatementTimeout,
+    RecoveryConflict,
+}
+
+#[test]
+fn a_committed_write_is_never_reported_as_failed() {
+    use Interference::{Cancel, RecoveryConflict, StatementTimeout, Terminate};
+    let rig = Rig::start("forwarding-commits", &[0]);
+    rig.configure("max_standby_streaming_delay", "0");
+    rig.define(SCHEMA);
+    let mut writer = rig.writer();
+    let mut id = 0;
+    for is_explicit in [true, false] {
+        // While the writer commits.
+        for interference in [Cancel, Terminate, StatementTimeout, RecoveryConflict] {
+            id += 1;
+            execute(&mut writer, "SELECT pg_advisory_lock(1)");
+            let (pid, commit) = begin_commit(&rig, id, is_explicit, interference);
+            rig.wait_for_a_lock_wait();
+            interfere(&rig, pid, interference);
+            execute(&mut writer, "SELECT pg_advisory_unlock(1)");
+            check(&rig, id, commit, &format!("{interference:?} in the commit"));
+        }
+        // While the session waits for replay.
+        for interference in [Cancel, Terminate, StatementTimeout] {
+            id += 1;
+            rig.pause_replay(0);
+            let (pid, commit) = begin_commit(&rig, id, is_explicit, interference);
+            rig.wait_on_writer(&format!("SELECT EXISTS (SELECT FROM slow WHERE id = {id})"));
+            interfere(&rig, pid, interference);
+            rig.resume_replay(0);
+            check(&rig, id, commit, &format!("{interference:?} after the commit"));
+        }
+    }
+}
+
+/// Inserts a row into `slow` and commits, with a lock on `bystander` on the replica. Returns the session's process.
+fn begin_commit(
+    rig: &Rig,
+    id: i32,
+    is_explicit: bool,
+    interference: Interference,
+) -> (u32, JoinHandle<Outcome>) {
+    let mut session = rig.session(0);
+    let pid = backend_pid(&mut session);
+    // Opening the companion shall not count against the timeout.
+    execute(&mut session, "DELETE FROM slow WHERE false");
+    if interference == Interference::StatementTimeout {
+        execute(&mut session, "SET statement_timeout = '2s'");
+    }
+    let work = format!("TABLE bystander; INSERT INTO slow VALUES ({id})");
+    if is_explicit {
+        execute(&mut session, &format!("BEGIN; {work}"));
+    }
+    (
+        pid,
+        send(session, if is_explicit { "COMMIT".into() } else { work }),
+    )
+}
+
+fn interfere(rig: &Rig, pid: u32, interference: Interference) {
+    let mut replica = connect(&rig.replica(0).uri());
+    let has_run_for = |time| {
+        format!(
+            "SELECT NOT EXISTS (SELECT FROM pg_stat_activity WHERE pid = {pid} AND state = 'active' AND now() < query_start + '{time}')"
+        )
+    };
+    match interference {
+        Interference::Cancel => cancel(pid),
+        Interference::Terminate => kill(pid, Signal::TERM),
+        Interference::StatementTimeout => wait_until(&mut replica, &has_run_for("3s")),
+        Interference::RecoveryConflict => {
+            execute(
+                &mut rig.writer(),
+                "BEGIN; LOCK bystander; INSERT INTO bystander VALUES (1); COMMIT",
+            );
+            // Redo signals the session immediately. It then waits for the lock, unless the session has given way.
+            let end = value(&mut rig.writer(), "SELECT quorum.durable_lsn()");
+            let has_met = format!(
+                "SELECT pg_last_wal_replay_lsn() >= '{end}' OR EXISTS (SELECT FROM pg_locks WHERE NOT granted)"
+            );
+            wait_until(&mut replica, &has_met);
+        }
+    }
+}
+
+fn check(rig: &Rig, id: i32, commit: JoinHandle<Outcome>, what: &str) {
+    let outcome = commit.join().expect("the client");
+    let mut writer = rig.writer();
+    // The lock waits for a companion that is still committing.
+    let count = format!("BEGIN; LOCK slow IN SHARE MODE; SELECT count(*) FROM slow WHERE id = {id}");
+    let rows = value(&mut writer, &count);
+    println!("{what}: {outcome:?}, {rows} rows");
+    match outcome {
+        Outcome::Committed => assert_eq!(rows, "1", "{what}"),
+        Outcome::Failed(code) => assert_eq!(rows, "0", "{what}: {code}"),
+        Outcome::Unknown | Outcome::Disconnected => {}
+    }
+}
+
+fn send(mut session: Client, statements: String) -> JoinHandle<Outcome> {
+    thread::spawn(move || outcome(&mut session, &statements))
+}
+
+fn outcome(session: &mut Client, statements: &str) -> Outcome {
+    let Err(error) = session.batch_execute(statements) else {
+        return Outcome::Committed;
+    };
+    match error.code().map(|code| code.code()) {
+        Some("08007") => {
+            assert!(session.batch_execute("SELECT").is_err(), "the session goes on");
+            Outcome::Unknown
+        }
+        Some(code) => Outcome::Failed(code.to_owned()),
+        None => Outcome::Disconnected,
+    }
+}
+
+#[test]
+fn a_killed_writer_ends_sessions_and_only_a_commit_has_an_unknown_outcome() {
+    let rig = Rig::start("forwarding-killed", &[0]);
+    rig.define(SCHEMA);
+    let [
+        mut reader,
+        mut idle,
+        mut between,
+        mut waiting,
+        mut before_record,
+        mut after_record,
+    ] = std::array::from_fn(|_| rig.session(0));
+    let mut holder = rig.writer();
+    execute(
+        &mut idle,
+        "INSERT INTO slow VALUES (1); SELECT pg_advisory_lock(2)",
+    );
+    execute(&mut holder, "SELECT pg_advisory_lock(1)");
+    execute(&mut between, "BEGIN; INSERT INTO slow VALUES (2)");
+    execute(&mut waiting, "BEGIN; INSERT INTO slow VALUES (3)");
+    execute(&mut before_record, "BEGIN; INSERT INTO slow VALUES (4)");
+    execute(&mut after_record, "BEGIN; INSERT INTO bystander VALUES (5)");
+    let waiting = send(waiting, "SELECT pg_advisory_lock(1)".into());
+    let before_record = send(before_record, "COMMIT".into());
+    wait_until(&mut holder, "SELECT count(*) = 2 FROM pg_locks WHERE NOT granted");
+
+    // Without a write quorum, the commit waits with its record in the log.
+    (0..3).for_each(|node| rig.group.cluster.pause_node(node));
+    let after_record = send(after_record, "COMMIT".into());
+    wait_until(
+        &mut holder,
+        "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_xid IS NOT NULL AND state = 'active' AND wait_event_type <> 'Lock')",
+    );
+    rig.group
+        .cluster
+        .server
+        .kill_everything()
+        .expect("kill the writer");
+    (0..3).for_each(|node| rig.group.cluster.resume_node(node));
+    for commit in [before_record, after_record] {
+        assert_eq!(commit.join().expect("the client"), Outcome::Unknown);
+    }
+    let lost = waiting.join().expect("the client");
+    assert!(matches!(lost, Outcome::Failed(_)), "{lost:?}");
+
+    // A session without a companion reads on, and can write when there is a writer again.
+    let refused = outcome(&mut reader, "INSERT INTO slow VALUES (6)");
+    assert!(matches!(refused, Outcome::Failed(_)), "{refused:?}");
+    assert_eq!(value(&mut reader, "SELECT count(*) FROM slow"), "1");
+    start(&rig.group.cluster.server);
+    rig.group.wait_until_all_follow();
+    execute(&mut reader, "INSERT INTO slow VALUES (7)");
+
+    // The others have lost their locks and their work, which a new companion would hide.
+    for session in [&mut idle, &mut between] {
+        assert_ne!(
+            outcome(session, "INSERT INTO slow VALUES (8); COMMIT"),
+            Outcome::Committed
+        );
+        assert!(session.batch_execute("ROLLBACK").is_err(), "the session goes on");
+    }
+    let rows = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM slow";
+    assert_eq!(value(&mut rig.writer(), rows), "1 7");
+}
