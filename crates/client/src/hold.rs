@@ -80,7 +80,7 @@ impl HeldReadPoint {
         Membership {
             members,
             page_members,
-            ..*membership
+            ..membership.clone()
         }
     }
 }

@@ -13,6 +13,8 @@
 //! * [`Appender`]: appends the log under that epoch
 //! * [`Healer`], [`Maintenance`]: replace members under that epoch
 //! * [`split_volume`], [`LocatedVolume::shares`]: divide its pages into shares, and show their holders
+//! * [`LogFollower`], [`Relay`]: stream the durable log, and append it to a follower
+//! * [`Switchover`], [`HeldVolume`]: change the role of a volume
 //! * [`RebuildPlan`]: gives a volume that has only three members left a write quorum again
 //! * [`update_slots`]: changes the volume's replication slots under that epoch
 //! * [`VolumeValues`]: loads and saves its configuration and statistics
@@ -35,6 +37,7 @@ mod copies;
 mod create;
 mod delete;
 mod error;
+mod follow;
 mod heal;
 mod health;
 mod hold;
@@ -82,6 +85,9 @@ pub use create::{
 };
 pub use delete::{DeleteError, Deleted, delete_volume, running_writer};
 pub use error::CallError;
+pub use follow::{
+    FollowedEvent, HeldVolume, LogFollower, OfferedLog, Promotion, Relay, RoleError, Switchover, load_slots,
+};
 pub use heal::{
     CopyProgress, Healer, HealingEvent, HealingProgress, Maintenance, candidates, order_replacement,
     order_split, rank_nodes, rank_successors,
@@ -118,6 +124,7 @@ pub use status::{NodeStatus, SegmentCounters, SegmentStatus};
 pub use succession::{Announcer, NoQuorum, ServerList, lease_clock};
 pub use take::{
     EmptyVolume, OwnFiles, ReadyVolume, TakeError, TakeRequest, Taken, renew_volume, take_volume,
+    take_volume_as,
 };
 pub use values::{ValueError, VolumeValues};
 pub use volumes::{ListedVolume, VolumeList};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use quorum::follow::FollowerListing;
 use quorum::quota::{QuotaReport, QuotaUsage};
 use quorum::segment::SegmentState;
 use quorum::values::DatabaseRecord;
@@ -95,6 +96,24 @@ impl LocatedVolume {
 
     pub(crate) fn quota_report(&self) -> Option<QuotaReport> {
         QuotaReport::combine(self.segments().filter_map(|status| status.quota))
+    }
+
+    /// Returns the last report on each follower of this volume that its segments have received since they were opened.
+    pub fn followers(&self) -> Vec<FollowerListing> {
+        let mut listings = self.follower_listings();
+        listings.retain(|listing| listing.report.source == self.volume);
+        listings
+    }
+
+    /// Returns the last report of this volume's own relay, if it is a follower.
+    pub fn relay_report(&self) -> Option<FollowerListing> {
+        let source = self.membership.source()?.volume;
+        let mut listings = self.follower_listings().into_iter();
+        listings.find(|listing| (listing.report.volume, listing.report.source) == (self.volume, source))
+    }
+
+    fn follower_listings(&self) -> Vec<FollowerListing> {
+        FollowerListing::newest(self.segments().flat_map(|status| &status.followers))
     }
 
     /// Whether a read quorum of the members has reported its metadata.

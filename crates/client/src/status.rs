@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proto::convert::{history_from_wire, optional_epoch, share_from_wire, uuid_from_wire};
 use proto::{WireError, v1};
+use quorum::follow::FollowerListing;
 use quorum::quota::QuotaReport;
 use quorum::segment::{ANY_CLUSTER, Holder, SegmentState};
 use quorum::values::DatabaseRecord;
@@ -32,6 +33,8 @@ pub struct NodeStatus {
     pub room_bytes: Option<u64>,
     /// Its limit for each segment, if it has one and knows shares.
     pub max_segment_bytes: Option<u64>,
+    /// Whether its release can keep a follower, or the source of one.
+    pub knows_followers: bool,
 }
 
 impl NodeStatus {
@@ -108,6 +111,8 @@ pub struct SegmentStatus {
     pub share: Option<Share>,
     /// Whether the page store has yet to delete pages that it has given up.
     pub is_narrowing: bool,
+    /// They may be outdated: see [`crate::LocatedVolume::followers`].
+    pub followers: Vec<FollowerListing>,
     pub counters: SegmentCounters,
 }
 
@@ -149,6 +154,7 @@ impl TryFrom<v1::StatusReply> for NodeStatus {
             has_archive: wire.has_archive,
             room_bytes: wire.room_bytes,
             max_segment_bytes: wire.max_segment_bytes,
+            knows_followers: wire.knows_followers,
         })
     }
 }
@@ -208,6 +214,11 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             quota: wire.quota.map(Into::into),
             share: wire.share.map(share_from_wire).transpose()?,
             is_narrowing: wire.is_narrowing,
+            followers: wire
+                .followers
+                .into_iter()
+                .map(TryInto::try_into)
+                .collect::<Result<_, _>>()?,
             counters: SegmentCounters {
                 log_bytes: wire.log_bytes,
                 page_store_bytes: wire.page_store_bytes,

@@ -6,6 +6,7 @@
 //! * [`catch_up`]: which part of a peer's log a segment may take over
 //! * [`writer`]: how a writer takes a volume: promises, the choice of the log, starts
 //! * [`fork`]: the log and the members with which a clone begins
+//! * [`follow`]: roles and lineages of volumes in several regions
 //! * [`succession`]: which replica becomes the writer, and when
 //! * [`slots`]: which version of the volume's replication slots counts
 //! * [`values`]: the same for its configuration and statistics
@@ -16,6 +17,7 @@
 
 pub mod catch_up;
 mod clock;
+pub mod follow;
 pub mod fork;
 pub mod quorum_set;
 pub mod quota;

@@ -13,6 +13,7 @@ mod membership;
 mod page;
 mod pg_major;
 mod renaming;
+mod replication;
 mod share;
 mod volume_name;
 mod wal_file;
@@ -29,6 +30,7 @@ pub use page::{
 };
 pub use pg_major::{PgMajor, UnsupportedMajor};
 pub use renaming::Renaming;
+pub use replication::{Lineage, Replication, SourceVolume};
 pub use share::{InvalidShare, STRIPE_BLOCKS, Share, ShareCount};
 pub use volume_name::{InvalidVolumeName, VolumeName};
 pub use wal_file::{wal_file_name, wal_file_start};

@@ -10,7 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AzName, Epoch, NodeName, SegmentId, Share, ShareCount};
+use crate::{AzName, Epoch, NodeName, Replication, SegmentId, Share, ShareCount};
 
 /// The part that a member has in a change of the membership.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
@@ -89,6 +89,9 @@ pub struct Membership {
     /// Wider shares are split until there are this many.
     #[serde(default, skip_serializing_if = "ShareCount::is_one")]
     pub share_count: ShareCount,
+    /// `None` if the volume has always been a primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Box<Replication>>,
 }
 
 impl Membership {
@@ -101,6 +104,7 @@ impl Membership {
             members,
             page_members: Vec::new(),
             share_count: ShareCount::ONE,
+            replication: None,
         }
     }
 

@@ -94,7 +94,8 @@ pub async fn take(
         Err(
             error @ (TakeError::OwnerAlive { .. }
             | TakeError::Superseded { .. }
-            | TakeError::Contended { .. }),
+            | TakeError::Contended { .. }
+            | TakeError::Role(_)),
         ) if settings.can_follow && cluster.contents == DirectoryContents::Cache => {
             pgdata::become_replica(&settings.pgdata).map_err(|error| Failure::new(error.to_string()))?;
             Err(Failure {
@@ -248,6 +249,8 @@ fn explain(settings: &AttachSettings, cluster: &LocalCluster, error: &TakeError)
                 settings.pgdata.display()
             )),
         TakeError::Superseded { by } => superseded(settings, &by.to_string()),
+        TakeError::Role(_) => Failure::new(error.to_string())
+            .hint("Connect to the primary's writer, or create a replica with: quorumctl replica create -D DIR. To make this volume the primary, use: quorumctl follower switchover"),
         TakeError::Contended { .. } | TakeError::Contradiction(_) => Failure::new(error.to_string()),
     }
 }

@@ -178,6 +178,7 @@ impl TryFrom<v1::Membership> for Membership {
             voters: wire.members,
             page_members: Vec::new(),
             share_count: 1,
+            replication: None,
         });
         let membership = Membership {
             stamp: optional_epoch(wire.stamp)?,
@@ -186,6 +187,11 @@ impl TryFrom<v1::Membership> for Membership {
             members: list(shared.voters)?,
             page_members: list(shared.page_members)?,
             share_count: share_count_from_wire(shared.share_count)?,
+            replication: shared
+                .replication
+                .map(TryInto::try_into)
+                .transpose()?
+                .map(Box::new),
         };
         let is_divided = !membership.page_members.is_empty()
             || membership.members.iter().any(|member| !member.share.is_whole());
@@ -214,12 +220,13 @@ impl From<Membership> for v1::Membership {
             .into(),
             share: member.share.number().into(),
         };
-        let has_shares = membership.has_shares();
+        let is_extended = membership.is_extended();
         let mut members = Vec::from_iter(membership.members.into_iter().map(member));
-        let shared = has_shares.then(|| v1::SharedMembers {
+        let shared = is_extended.then(|| v1::SharedMembers {
             voters: std::mem::take(&mut members),
             page_members: membership.page_members.into_iter().map(member).collect(),
             share_count: membership.share_count.get(),
+            replication: membership.replication.map(|replication| (*replication).into()),
         });
         v1::Membership {
             stamp: membership.stamp.is_some().then(|| membership.stamp.into()),

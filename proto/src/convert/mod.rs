@@ -5,6 +5,7 @@ mod archive;
 mod clone;
 mod common;
 mod content;
+mod follow;
 mod peer;
 mod renaming;
 mod segment;
@@ -18,6 +19,7 @@ pub use common::{
     history_from_wire, history_to_wire, optional_epoch, share_count_from_wire, share_from_wire,
     uuid_from_wire, uuid_to_wire,
 };
+pub use follow::lineage_from_wire;
 pub use peer::{PeerAnswer, PeerOffer, PeerQuestion, PullRequest};
 pub use segment::promise_outcome;
 pub use slots::{decode_slots, encode_slots};

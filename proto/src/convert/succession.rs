@@ -3,21 +3,22 @@
 use std::time::Duration;
 
 use quorum::RequestContext;
+use quorum::follow::KnownRole;
 use quorum::succession::{
     Announcement, Claim, Listing, MAX_HOST_BYTES, MAX_NAME_BYTES, Outlook, ServerDetails, ServerReport,
     ServerSetup, ServerState,
 };
-use types::{ComputeId, Lsn};
+use types::{ComputeId, Lsn, VolumeId};
 
 use super::{WireError, optional_epoch, uuid_from_wire, uuid_to_wire};
 use crate::v1;
 
 /// Rounds up, so that a lease that still runs is not reported as over.
-fn microseconds(duration: Duration) -> u64 {
+pub(super) fn microseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
-fn limited(text: String, most_bytes: usize, what: &'static str) -> Result<String, WireError> {
+pub(super) fn limited(text: String, most_bytes: usize, what: &'static str) -> Result<String, WireError> {
     if text.len() > most_bytes {
         let value = text.len() as u64;
         return Err(WireError::OutOfRange { what, value });
@@ -185,6 +186,12 @@ impl From<Outlook> for v1::OutlookReply {
             servers: outlook.servers.into_iter().map(listing).collect(),
             successor: outlook.successor.map(|successor| uuid_to_wire(successor.0)),
             refused: None,
+            membership_stamp: Some(outlook.role.rank.0)
+                .filter(|stamp| stamp.is_some())
+                .map(Into::into),
+            membership_version: outlook.role.rank.1,
+            source: outlook.role.source.map(|source| uuid_to_wire(source.0)),
+            followers: outlook.followers.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -203,7 +210,17 @@ impl TryFrom<v1::OutlookReply> for Outlook {
             })
         };
         let successor = wire.successor.map(|uuid| uuid_from_wire(&uuid, "the successor"));
+        let source = wire.source.map(|uuid| uuid_from_wire(&uuid, "the source"));
         Ok(Outlook {
+            role: KnownRole {
+                rank: (optional_epoch(wire.membership_stamp)?, wire.membership_version),
+                source: source.transpose()?.map(VolumeId),
+            },
+            followers: wire
+                .followers
+                .into_iter()
+                .map(TryInto::try_into)
+                .collect::<Result<_, _>>()?,
             promised: optional_epoch(wire.promised)?,
             lease_remaining: Duration::from_micros(wire.lease_remaining_us),
             is_owner_stopped: wire.is_owner_stopped,

@@ -7,6 +7,7 @@ mod append_connection;
 mod append_stream;
 mod clone;
 mod copy_pace;
+mod follow;
 mod health;
 mod hold;
 mod name_locks;

@@ -37,11 +37,11 @@ async fn wait_started(segment: &Segment, epoch: Epoch) {
     let _ = tokio::time::timeout(START_WAIT, decided).await;
 }
 
-/// A writer that does not know shares would stamp the membership again without them.
+/// A writer that does not know shares and followers would stamp the membership again without them.
 fn refuse_old_writer(segment: &Segment, knows_shares: bool) -> Result<(), Status> {
-    if !knows_shares && segment.membership().is_some_and(|it| it.has_shares()) {
+    if !knows_shares && segment.membership().is_some_and(|it| it.is_extended()) {
         return Err(Status::failed_precondition(
-            "the volume has shares: upgrade pg_quorum on this server",
+            "the volume has shares or followers: upgrade pg_quorum on this server",
         ));
     }
     Ok(())

@@ -43,6 +43,7 @@ pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>)
         has_archive: Some(config.archive.is_some()),
         room_bytes: Some(segments.room_bytes()),
         max_segment_bytes: config.max_segment_bytes,
+        knows_followers: true,
         is_draining: segments.is_draining(),
         segments: shown
             .iter()
@@ -186,6 +187,12 @@ fn machine_status(machine: &SegmentMachine, now: Monotonic) -> v1::SegmentStatus
         owner: meta.owner.clone().map(Into::into),
         lease_remaining_ms: machine.lease_remaining(now).as_millis() as u64,
         history: history_to_wire(&meta.history),
+        followers: machine
+            .followers()
+            .listings(now)
+            .into_iter()
+            .map(Into::into)
+            .collect(),
         scl: machine.scl().0,
         vdl: machine.vdl().0,
         tail_cuts: meta.tail_cuts,

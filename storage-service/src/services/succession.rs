@@ -5,6 +5,7 @@ use std::sync::Arc;
 use proto::convert::uuid_from_wire;
 use proto::v1::succession_server::Succession;
 use proto::{WireError, v1};
+use quorum::follow::FollowerReport;
 use quorum::succession::{Announcement, Outlook};
 use quorum::{Refused, RequestContext};
 use tonic::{Request, Response, Status};
@@ -78,6 +79,29 @@ impl Succession for SuccessionService {
             segment.check_context(&context).map(|()| segment.outlook())
         })
         .await
+    }
+
+    async fn report_follower(
+        &self,
+        request: Request<v1::ReportFollowerRequest>,
+    ) -> Result<Response<v1::ReportFollowerReply>, Status> {
+        let grant = Grant::of(&request)?;
+        let request = request.into_inner();
+        let context = context_of(request.context)?;
+        let report = FollowerReport::try_from(request.report.ok_or(WireError::Missing("the report"))?)?;
+        // Replicas send their sessions' writes to the server in their own volume's report.
+        let needed = match report.volume == context.volume {
+            true => Right::Write,
+            false => Right::Read,
+        };
+        grant.may(needed, context.volume)?;
+        let may_write = grant.could_write(context.volume);
+        let found = self.segments.find(&context).await;
+        let listed = found.and_then(|open| Ok(open.segment.list_follower(&context, report, may_write)?));
+        Ok(Response::new(v1::ReportFollowerReply {
+            refused: listed.err().map(NoAnswer::into_refusal).transpose()?,
+            is_awaited: false,
+        }))
     }
 
     async fn order_handover(

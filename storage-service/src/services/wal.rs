@@ -9,6 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::Lsn;
 
+use super::follow::follow_log;
 use super::read_gate::{Admission, EpochRule, blocking_long, send};
 use crate::access::Grant;
 use crate::node::{NoAnswer, Segments};
@@ -75,6 +76,26 @@ fn send_pieces(chunks: &mpsc::Sender<Chunk>, mut lsn: Lsn, wal: Vec<u8>) -> bool
 #[tonic::async_trait]
 impl Wal for WalService {
     type ReadWalStream = ReceiverStream<Chunk>;
+    type FollowLogStream = ReceiverStream<Result<v1::FollowedChunk, Status>>;
+
+    async fn follow_log(
+        &self,
+        request: Request<v1::FollowLogRequest>,
+    ) -> Result<Response<Self::FollowLogStream>, Status> {
+        let (sender, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
+        let segments = Arc::clone(&self.segments);
+        tokio::spawn(async move {
+            let last = match follow_log(segments, request, sender.clone()).await {
+                Ok(()) => return,
+                Err(error) => error.into_refusal().map(|refused| v1::FollowedChunk {
+                    refused: Some(refused),
+                    ..Default::default()
+                }),
+            };
+            let _gone = sender.send(last).await;
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
 
     async fn read_wal(
         &self,

@@ -17,6 +17,7 @@ mod survey;
 
 use std::time::{Duration, Instant};
 
+use quorum::follow::{Taker, WrongRole};
 use quorum::writer::{Attempt, ChooseError, Takeover, Tenure, Verdict};
 use types::{Base, Lsn, Membership, Owner, PgMajor, VolumeId};
 use uuid::Uuid;
@@ -146,13 +147,15 @@ pub enum TakeError {
     Contended { by: String },
     #[error("the segments' answers contradict each other: {0}")]
     Contradiction(#[from] ChooseError),
+    #[error(transparent)]
+    Role(#[from] WrongRole),
 }
 
 fn lines(problems: &[String]) -> String {
     problems.join("\n")
 }
 
-/// Takes the volume that the nodes keep, under a new epoch.
+/// Takes the volume that the nodes keep, under a new epoch. Only a maintainer gets a follower.
 ///
 /// `progress` receives log messages about what the call is waiting for.
 ///
@@ -164,9 +167,27 @@ pub async fn take_volume(
     request: TakeRequest,
     progress: &dyn Fn(&str),
 ) -> Result<Taken, TakeError> {
+    let taker = match request.owner.is_maintainer() {
+        true => Taker::Tool,
+        false => Taker::Server,
+    };
+    take_volume_as(config, request, taker, progress).await
+}
+
+/// Like [`take_volume`], for any kind of taker.
+///
+/// # Errors
+/// As for [`take_volume`].
+pub async fn take_volume_as(
+    config: &ClientConfig,
+    request: TakeRequest,
+    taker: Taker,
+    progress: &dyn Fn(&str),
+) -> Result<Taken, TakeError> {
     let mut taking = Taking {
         config,
         request,
+        taker,
         renews: None,
         progress,
         deadline: Instant::now() + config.transport.timeouts.quorum,
@@ -182,6 +203,7 @@ pub async fn take_volume(
 struct Taking<'a> {
     config: &'a ClientConfig,
     request: TakeRequest,
+    taker: Taker,
     /// The requester's attachment, which is continued if no other compute has written since.
     renews: Option<&'a Attachment>,
     progress: &'a dyn Fn(&str),
@@ -199,6 +221,8 @@ impl Taking<'_> {
     async fn run(&mut self) -> Result<Taken, TakeError> {
         loop {
             let roster = self.wait_for_voters().await?;
+            // A higher membership in any promise leads back to this place.
+            self.taker.check(&roster.membership)?;
             if !self.is_lease_over(&roster).await? {
                 continue;
             }

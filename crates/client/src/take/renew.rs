@@ -14,6 +14,8 @@
 
 use std::time::{Duration, Instant};
 
+use quorum::follow::Taker;
+
 use super::lease::LeaseWatch;
 use super::{News, OwnFiles, TakeError, TakeRequest, Taken, Taking};
 use crate::{Attachment, ClientConfig, Fenced, Transport};
@@ -29,7 +31,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// `progress` receives log messages about what the call is waiting for.
 ///
 /// # Errors
-/// If another compute has taken the volume.
+/// If another compute has taken the volume, or it has become a follower.
 pub async fn renew_volume(
     current: &Attachment,
     transport: &Transport,
@@ -50,6 +52,7 @@ pub async fn renew_volume(
             expected_system_identifier: None,
             files: OwnFiles::Cache,
         },
+        taker: Taker::Server,
         renews: Some(current),
         progress,
         deadline: Instant::now() + PATIENCE,
@@ -64,6 +67,12 @@ pub async fn renew_volume(
             Ok(Taken::Ready(ready)) => return Ok(ready.attachment),
             Ok(Taken::Empty(_)) => "the nodes report that the volume is empty".to_owned(),
             Err(TakeError::Superseded { by }) => return Err(by),
+            Err(TakeError::Role(_)) => {
+                return Err(Fenced {
+                    epoch: taking.seen_number,
+                    owner: None,
+                });
+            }
             // A contender that is alive but does not have the volume yet may still fail.
             Err(error) => error.to_string(),
         };

@@ -3,6 +3,7 @@
 use types::ComputeId;
 
 use super::SegmentMachine;
+use crate::follow::KnownRole;
 use crate::succession::{Announcement, Outlook};
 use crate::{Monotonic, Refused, RequestContext};
 
@@ -60,6 +61,13 @@ impl SegmentMachine {
             vdl: self.vdl,
             servers: self.registry.listings(now),
             successor: self.registry.successor(now),
+            role: self
+                .meta
+                .assignment
+                .as_ref()
+                .map(|it| KnownRole::of(&it.membership))
+                .unwrap_or_default(),
+            followers: self.followers.listings(now),
         }
     }
 }

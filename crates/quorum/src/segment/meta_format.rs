@@ -3,7 +3,7 @@
 //! ```text
 //! offset bytes
 //!      0     8  magic "PGQSEGM\n"
-//!      8     4  format version: 6 for a volume with shares, otherwise 5
+//!      8     4  format version: 7 for a volume that is or was a follower, else 6 with shares, otherwise 5
 //!     12     4  bytes of the body
 //!     16     4  CRC-32C of the body
 //!     20     -  body, in this order:
@@ -22,8 +22,10 @@
 //! epoch: u64, uuid            owner: uuid, text
 //! membership: stamp epoch, u64 version, u64 address revision, u32 count,
 //!             each: segment uuid, node text, az text, address text, way u8 (stays, leaves, joins)
-//!             in format 6, each member ends with its share u8 (`Share::number`), and these follow:
+//!             from format 6 on, each member ends with its share u8 (`Share::number`), and these follow:
 //!             u32 count, the page members in the same form, u32 number of shares
+//!             in format 7, these follow: source (option: uuid, u32 count, each: address text), lineage (history),
+//!             u8 began as a clone, forced promotion (option: u64)
 //! facts: u64 system identifier, u32 timeline, u32 segment bytes, u8 checksums,
 //!        u32 control version, u32 catalog version, u32 major
 //! ```
@@ -37,8 +39,9 @@
 //! The file is written beside the old one, synced, renamed over it, and the directory is synced.
 
 use types::{
-    AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lsn, Membership, NodeName, Owner,
-    SegmentId, SegmentMember, Share, ShareCount, UnsupportedMajor, VolumeId, Way, is_wal_segment_size,
+    AzName, Base, ClusterFacts, ComputeId, Epoch, History, HistoryEntry, Lineage, Lsn, Membership, NodeName,
+    Owner, Replication, SegmentId, SegmentMember, Share, ShareCount, SourceVolume, UnsupportedMajor,
+    VolumeId, Way, is_wal_segment_size,
 };
 use uuid::Uuid;
 
@@ -46,7 +49,8 @@ use super::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
 
 const MAGIC: &[u8; 8] = b"PGQSEGM\n";
 /// The highest format that can be read.
-pub const VERSION: u32 = 6;
+pub const VERSION: u32 = 7;
+const VERSION_WITH_SHARES: u32 = 6;
 const VERSION_WITHOUT_SHARES: u32 = 5;
 const OLDEST_VERSION: u32 = 1;
 const HEADER_BYTES: usize = 20;
@@ -110,7 +114,8 @@ pub fn encode_meta(meta: &SegmentMeta) -> Vec<u8> {
     let mut file = Vec::with_capacity(HEADER_BYTES + body.len());
     file.extend_from_slice(MAGIC);
     let version = match &meta.assignment {
-        Some(assignment) if assignment.membership.has_shares() => VERSION,
+        Some(assignment) if assignment.membership.replication.is_some() => VERSION,
+        Some(assignment) if assignment.membership.has_shares() => VERSION_WITH_SHARES,
         _ => VERSION_WITHOUT_SHARES,
     };
     file.extend_from_slice(&version.to_le_bytes());
@@ -245,11 +250,25 @@ impl Writer {
         self.epoch(membership.stamp);
         self.u64(membership.version);
         self.u64(membership.address_revision);
-        self.members(&membership.members, membership.has_shares());
-        if membership.has_shares() {
+        self.members(&membership.members, membership.is_extended());
+        if membership.is_extended() {
             self.members(&membership.page_members, true);
             self.u32(membership.share_count.get());
         }
+        if let Some(replication) = &membership.replication {
+            self.replication(replication);
+        }
+    }
+
+    fn replication(&mut self, replication: &Replication) {
+        self.option(&replication.source, |body, source| {
+            body.uuid(source.volume.0);
+            body.u32(source.nodes.len() as u32);
+            source.nodes.iter().for_each(|address| body.text(address));
+        });
+        self.history(replication.lineage.history());
+        self.0.push(replication.is_clone.into());
+        self.option(&replication.forced_at, |body, lsn| body.u64(lsn.0));
     }
 
     fn members(&mut self, members: &[SegmentMember], has_shares: bool) {
@@ -385,10 +404,27 @@ impl Reader<'_> {
             membership.page_members = self.members()?;
             let count = ShareCount::try_from(self.u32()?).ok();
             membership.share_count = count
-                .filter(|count| *count > ShareCount::ONE)
+                .filter(|count| *count > ShareCount::ONE || self.version > VERSION_WITH_SHARES)
                 .ok_or_else(|| self.wrong("an invalid number of shares"))?;
         }
+        if self.version > VERSION_WITH_SHARES {
+            membership.replication = Some(Box::new(self.replication()?));
+        }
         Ok(membership)
+    }
+
+    fn replication(&mut self) -> Result<Replication, MetaError> {
+        let source = self.option(|body| {
+            let volume = VolumeId(body.uuid()?);
+            let nodes = (0..body.u32()?).map(|_| body.text()).collect::<Result<_, _>>()?;
+            Ok(SourceVolume { volume, nodes })
+        })?;
+        Ok(Replication {
+            source,
+            lineage: Lineage::new(self.history()?).ok_or_else(|| self.wrong("an empty lineage"))?,
+            is_clone: self.flag()?,
+            forced_at: self.option(|body| body.u64().map(Lsn))?,
+        })
     }
 
     fn share(&mut self) -> Result<Share, MetaError> {
@@ -569,6 +605,33 @@ mod tests {
         };
         let file = encode_meta(&meta);
         assert_eq!((file[8], decode_meta(&file)), (6, Ok(meta)));
+    }
+
+    #[test]
+    fn a_follower_has_format_7_with_and_without_shares() {
+        for mut meta in [full(), full()]
+            .into_iter()
+            .zip([false, true])
+            .map(|(mut meta, has_shares)| {
+                if let Some(assignment) = meta.assignment.as_mut().filter(|_| has_shares) {
+                    assignment.membership = crate::shares::tests::volume(4);
+                }
+                meta
+            })
+        {
+            let (east, west) = (VolumeId::random(), VolumeId::random());
+            meta.assignment.as_mut().unwrap().membership.replication = Some(Box::new(Replication {
+                source: Some(SourceVolume {
+                    volume: east,
+                    nodes: vec!["a:1".into(), "b:2".into()],
+                }),
+                lineage: Lineage::first(east).continued_by(west, Lsn(80)),
+                is_clone: true,
+                forced_at: Some(Lsn(80)),
+            }));
+            let file = encode_meta(&meta);
+            assert_eq!((file[8], decode_meta(&file)), (7, Ok(meta)));
+        }
     }
 
     #[test]

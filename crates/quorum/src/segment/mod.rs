@@ -23,6 +23,7 @@
 mod announce;
 mod append;
 mod assign;
+mod follow;
 mod join;
 mod lease;
 mod lost_tail;
@@ -38,6 +39,7 @@ use types::{Epoch, Lsn};
 
 pub use append::{AppendAck, AppendHeader};
 pub use assign::{ANY_CLUSTER, CreateRequest};
+pub use follow::FollowedLog;
 pub use join::LogOffer;
 pub use lease::Lease;
 pub use lost_tail::TailWitness;
@@ -46,6 +48,7 @@ pub use meta_format::{MetaError, VERSION as META_VERSION, decode_meta, encode_me
 pub use promise::{Granted, MAX_EPOCH_STEP, PromiseRequest};
 pub use start::{StartProgress, StartRequest};
 
+use crate::follow::Followers;
 use crate::succession::Registry;
 use crate::{Monotonic, Refusal, Refused, RequestContext};
 use std::time::Duration;
@@ -115,6 +118,7 @@ pub struct SegmentMachine {
     pgmrpl: Lsn,
     lease: Lease,
     registry: Registry,
+    followers: Followers,
     /// Whether a promise is waiting for the log to be drained.
     draining: bool,
     refresh_is_due: bool,
@@ -149,6 +153,7 @@ impl SegmentMachine {
             pgmrpl: Lsn::INVALID,
             lease,
             registry: Registry::default(),
+            followers: Followers::default(),
             draining: false,
             refresh_is_due: false,
             damaged: None,
@@ -278,6 +283,7 @@ impl SegmentMachine {
             self.lease = failed.lease;
         }
         self.registry = failed.registry;
+        self.followers = failed.followers;
         self.damaged = failed.damaged;
         self.has_holes = failed.has_holes;
         self.lost_tail = failed.lost_tail;

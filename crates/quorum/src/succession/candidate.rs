@@ -113,6 +113,9 @@ impl Candidate {
 
     /// Returns the claim to announce.
     fn claim(&mut self, outlooks: &Outlooks, now: Monotonic) -> Option<Claim> {
+        if outlooks.source(now).is_some() {
+            return None;
+        }
         let claim = match self.ordered_until {
             Some(_) => Claim::Planned,
             None if self.is_turn(outlooks, now) => Claim::Unplanned,

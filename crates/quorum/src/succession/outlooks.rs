@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use types::{ComputeId, Epoch, Lsn, SegmentId};
+use types::{ComputeId, Epoch, Lsn, SegmentId, VolumeId};
 
 use super::{Claim, Listing, ServerReport};
+use crate::follow::{FollowerListing, KnownRole};
 use crate::{Monotonic, QuorumSet};
 
 /// How long to rely on an answer, from the moment of its question. A server that was suspended so relies on none of those
@@ -27,6 +28,9 @@ pub struct Outlook {
     pub servers: Vec<Listing>,
     /// The replica that an operator has ordered to become the writer.
     pub successor: Option<ComputeId>,
+    pub role: KnownRole,
+    /// The reports on the volume's followers, and on itself if it is one.
+    pub followers: Vec<FollowerListing>,
 }
 
 impl Outlook {
@@ -106,6 +110,23 @@ impl Outlooks {
         servers.retain(|server| server.is_replica() || Some(server.epoch) == latest);
         servers.sort_by(|one, other| one.name.cmp(&other.name));
         servers
+    }
+
+    /// Returns the volume that this one follows, according to the highest membership among the recent answers.
+    pub fn source(&self, now: Monotonic) -> Option<VolumeId> {
+        self.fresh(now).map(|witness| witness.outlook.role).max()?.source
+    }
+
+    /// Returns the newest report on each follower, which includes this volume if it is or was one.
+    pub fn followers(&self, now: Monotonic) -> Vec<FollowerListing> {
+        FollowerListing::newest(self.fresh(now).flat_map(|witness| &witness.outlook.followers))
+    }
+
+    /// Whether a write quorum has reported, in answers to requests since `since`, that no lease is running.
+    pub fn is_vacant(&self, since: Monotonic, now: Monotonic) -> bool {
+        self.is_write_quorum(now, |witness| {
+            witness.asked_at >= since && witness.outlook.lease_remaining.is_zero()
+        })
     }
 
     /// Returns the highest VDL that a segment has reported recently.

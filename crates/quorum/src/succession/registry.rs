@@ -90,6 +90,15 @@ impl Registry {
         (now < end).then_some(successor)
     }
 
+    /// Returns the listed writer with the latest epoch.
+    pub fn writer(&self, now: Monotonic) -> Option<&ServerReport> {
+        let current = self.entries.iter().filter(|entry| entry.is_current(now));
+        let writers = current
+            .map(|entry| &entry.report)
+            .filter(|report| !report.is_replica());
+        writers.max_by_key(|report| report.epoch)
+    }
+
     pub fn listings(&self, now: Monotonic) -> Vec<Listing> {
         let current = self.entries.iter().filter(|entry| entry.is_current(now));
         let listing = |entry: &Entry| Listing {

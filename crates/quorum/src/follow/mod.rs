@@ -1,0 +1,21 @@
+//! Followers: volumes in other regions, whose epochs' holders append the log of a source.
+//!
+//! ```text
+//!              switchover: at the source's end            promotion: at the follower's own end
+//!  primary ──▶ follows the successor ···▶ follower ──▶ primary ◀── follower
+//! ```
+//! * `role`: who may take a volume, and how its role changes
+//! * `lineage`: which of a source's records a follower may append
+//! * `report`: what relays tell the segments of both volumes
+
+mod lineage;
+mod report;
+mod role;
+
+pub use lineage::{Continuation, continuation};
+pub use report::{
+    FollowerListing, FollowerReport, FollowerState, Followers, MAX_FOLLOWERS, MAX_MESSAGE_BYTES, SourceWriter,
+};
+pub use role::{
+    KnownRole, SwitchoverObstacle, Taker, WrongRole, check_switchover, demoted, is_handed_over, promoted,
+};
