@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// From the bottom to the top.
-const LAYERS: [&str; 13] = [
+const LAYERS: [&str; 14] = [
     "os",
     "pg",
     "settings",
@@ -17,6 +17,7 @@ const LAYERS: [&str; 13] = [
     "link",
     "reads",
     "workers",
+    "forward",
     "sql_functions",
     "hooks",
 ];

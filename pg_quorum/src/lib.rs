@@ -5,6 +5,7 @@
 //!
 //! - [`hooks`] is where PostgreSQL calls this library: in place of its storage manager and of a few file calls;
 //! - [`sql_functions`] are the functions and views for users;
+//! - [`forward`] runs a replica's writes on the writer;
 //! - [`workers`] make room in the cache, and log free space maps;
 //! - [`reads`] gets pages that are not in the local files;
 //! - [`link`] is the background worker that talks to the storage nodes;
@@ -22,6 +23,7 @@
 mod attach;
 mod cache;
 mod configuration;
+mod forward;
 mod hooks;
 #[cfg(test)]
 mod layers;

@@ -3,6 +3,8 @@
 //! Server settings on which the design depends are either forced, with a higher priority than any configuration file
 //! (so that a reload does not change them), or refused with a hint if the configuration contradicts the design.
 
+pub mod forwarding;
+
 use std::ffi::CString;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -264,6 +266,7 @@ pub fn define() {
     );
     define_for_failovers();
     define_for_serverless();
+    forwarding::define();
 }
 
 fn define_for_serverless() {

@@ -11,6 +11,7 @@ mod backpressure;
 mod databases;
 mod death_signal;
 mod files;
+mod forward;
 mod full_disk;
 mod full_storage;
 mod gateway;

@@ -57,10 +57,12 @@ pub fn init() {
         let _ = NEXT_STARTUP.set(pg_sys::shmem_startup_hook);
         pg_sys::shmem_startup_hook = Some(startup);
     }
+    super::forward::register_transactions();
     xact::register();
     utility::register();
     super::full_storage::register();
     statements::register();
+    super::forward::register_statements();
     admission::register();
     worker::register();
     later_libraries.load();

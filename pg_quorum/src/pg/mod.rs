@@ -7,6 +7,7 @@
 pub mod access_files;
 pub mod config;
 pub mod config_files;
+pub mod forward;
 pub mod process;
 pub mod report;
 pub mod server;

@@ -131,6 +131,8 @@ pub struct SharedState {
     pub counters: Counters,
     pub segments: SharedSegments,
     pub clients: Clients,
+    /// The number of sessions that run the writes of replicas.
+    pub companions: AtomicU32,
     /// The link worker's process ID, or zero before it has started.
     pub link_pid: AtomicU32,
     pub succession: SharedSuccession,

@@ -3,6 +3,7 @@
 
 #[cfg(feature = "pg18")]
 mod async_reads;
+mod executor_run;
 #[cfg(not(feature = "pg15"))]
 mod since16;
 #[cfg(any(feature = "pg17", feature = "pg18"))]
@@ -19,6 +20,7 @@ mod v17;
 #[cfg(feature = "pg18")]
 mod v18;
 
+pub use executor_run::register as register_executor_run;
 #[cfg(feature = "pg15")]
 pub use v15::{connect_upstream, find};
 #[cfg(feature = "pg16")]

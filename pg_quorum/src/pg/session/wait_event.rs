@@ -11,6 +11,8 @@ pub enum WaitEvent {
     DataFileRead,
     /// `IPC / SyncRep`: for copies of WAL elsewhere.
     SyncRep,
+    /// `Extension / Extension`: for the answer to a forwarded statement, as postgres_fdw waits.
+    Extension,
 }
 
 /// Shows the process as waiting for as long as this value lives.
@@ -26,6 +28,7 @@ impl WaitEvent {
         let event = match self {
             WaitEvent::DataFileRead => pg_sys::WaitEventIO::WAIT_EVENT_DATA_FILE_READ,
             WaitEvent::SyncRep => pg_sys::WaitEventIPC::WAIT_EVENT_SYNC_REP,
+            WaitEvent::Extension => pg_sys::PG_WAIT_EXTENSION,
         };
         Waiting {
             previous: replace(event),

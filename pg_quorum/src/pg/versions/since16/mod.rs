@@ -37,3 +37,9 @@ pub unsafe fn abort_buffer_io() {}
 pub fn is_promote_trigger(_path: &CStr) -> bool {
     false
 }
+
+/// Returns a setting, or null.
+pub fn find_setting(name: &CStr) -> *mut pgrx::pg_sys::config_generic {
+    // SAFETY: a C string. With these flags, nothing is created or reported.
+    unsafe { pgrx::pg_sys::find_option(name.as_ptr(), false, true, 0) }
+}

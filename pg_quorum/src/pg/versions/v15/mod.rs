@@ -37,3 +37,18 @@ pub unsafe fn resolve_conflict(horizon: pg_sys::TransactionId, _is_catalog: bool
     // SAFETY: guaranteed by the caller.
     unsafe { pg_sys::ResolveRecoveryConflictWithSnapshot(horizon, node) }
 }
+
+/// Returns a setting, or null. `find_option` is private, so this searches all settings.
+pub fn find_setting(name: &CStr) -> *mut pg_sys::config_generic {
+    // SAFETY: PostgreSQL's array of live settings, and its length.
+    unsafe {
+        let all = std::slice::from_raw_parts(
+            pg_sys::get_guc_variables(),
+            pg_sys::GetNumConfigOptions() as usize,
+        );
+        let found = all
+            .iter()
+            .find(|setting| libc::strcasecmp((***setting).name, name.as_ptr()) == 0);
+        found.copied().unwrap_or(std::ptr::null_mut())
+    }
+}

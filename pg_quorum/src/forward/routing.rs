@@ -1,0 +1,181 @@
+//! Decides where the statements of a transaction run.
+//!
+//! A standby's transactions are all read-only, and none is serializable. So the modes that the client has asked for are kept here.
+
+use std::cell::Cell;
+use std::ffi::{CStr, CString};
+
+use pgrx::PgSqlErrorCode;
+
+use super::{replay, upstream};
+use crate::pg::forward::backend::{self, Subtransaction};
+use crate::pg::forward::commands::ModeChange;
+use crate::pg::forward::plans::{self, Need};
+use crate::pg::forward::settings;
+use crate::pg::report;
+use crate::settings::forwarding;
+use crate::shared;
+
+#[derive(Clone, Copy)]
+struct Modes {
+    /// READ ONLY lasts as long as the subtransaction that has set it.
+    read_only_in: Option<Subtransaction>,
+    /// The local transaction is REPEATABLE READ then.
+    is_serializable: bool,
+}
+
+thread_local! {
+    /// The modes of this transaction, from its first statement on.
+    static MODES: Cell<Option<Modes>> = const { Cell::new(None) };
+    /// The modes of the last one, for AND CHAIN.
+    static LAST_MODES: Cell<Option<Modes>> = const { Cell::new(None) };
+    static IS_CHAINED: Cell<bool> = const { Cell::new(false) };
+    static IS_MOVED: Cell<bool> = const { Cell::new(false) };
+    static HAS_READ_HERE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether this is a replica's session that has ever had forwarding on. Otherwise the hooks do nothing.
+pub fn may_forward() -> bool {
+    plans::are_marked() && backend::has_client() && shared::state().is_replica()
+}
+
+/// Whether forwarding is on. A transaction that depends on it cannot turn it off.
+pub fn is_on() -> bool {
+    forwarding::is_on() || is_moved() || is_serializable()
+}
+
+/// Whether the transaction has moved to the writer.
+pub fn is_moved() -> bool {
+    IS_MOVED.get()
+}
+
+pub(super) fn set_moved() {
+    IS_MOVED.set(true);
+}
+
+/// Notes that the transaction has used a snapshot of this replica.
+pub fn note_local_read() {
+    HAS_READ_HERE.set(true);
+}
+
+/// Fixes the transaction's modes, before a statement can change their defaults.
+pub fn begin_statement() {
+    MODES.set(Some(modes()));
+}
+
+fn modes() -> Modes {
+    MODES.get().unwrap_or_else(|| Modes {
+        read_only_in: backend::is_read_only_by_default().then_some(Subtransaction::TOP),
+        is_serializable: false,
+    })
+}
+
+pub fn is_read_only() -> bool {
+    modes().read_only_in.is_some_and(Subtransaction::is_open) || backend::has_set_read_only()
+}
+
+pub fn is_serializable() -> bool {
+    MODES.get().is_some_and(|modes| modes.is_serializable) && backend::has_one_snapshot()
+}
+
+/// Applies the part of BEGIN or SET TRANSACTION that PostgreSQL does not see, with the checks of variable.c 15.18.
+pub fn change_modes(change: ModeChange) {
+    let refuse = |message: &str| {
+        report::error(
+            PgSqlErrorCode::ERRCODE_ACTIVE_SQL_TRANSACTION,
+            message,
+            |report| report,
+        )
+    };
+    let (mut modes, is_nested) = (modes(), backend::savepoint_depth() > 0);
+    match change.is_serializable {
+        Some(is_wanted) if is_wanted == is_serializable() => {}
+        Some(_) if backend::has_taken_snapshot() => {
+            refuse("SET TRANSACTION ISOLATION LEVEL must be called before any query")
+        }
+        Some(_) if is_nested => {
+            refuse("SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction")
+        }
+        _ => {}
+    }
+    modes.is_serializable = change.is_serializable.unwrap_or(modes.is_serializable);
+    match (change.is_read_only, is_read_only()) {
+        (Some(true), false) => modes.read_only_in = Some(Subtransaction::current()),
+        (Some(false), true) if is_nested => {
+            refuse("cannot set transaction read-write mode inside a read-only transaction")
+        }
+        (Some(false), true) if backend::has_taken_snapshot() => {
+            refuse("transaction read-write mode must be set before any query")
+        }
+        (Some(false), true) => modes.read_only_in = None,
+        _ => {}
+    }
+    MODES.set(Some(modes));
+}
+
+/// Returns the transaction's modes as the settings of the same meaning.
+pub(super) fn modes_as_settings() -> [(&'static CStr, CString); 3] {
+    let isolation = match is_serializable() {
+        true => c"serializable".to_owned(),
+        false => settings::get(c"transaction_isolation").expect("a built-in setting exists"),
+    };
+    let switch = |is_on| if is_on { c"on" } else { c"off" }.to_owned();
+    [
+        (c"transaction_isolation", isolation),
+        (c"transaction_read_only", switch(is_read_only())),
+        (c"transaction_deferrable", switch(backend::is_deferrable())),
+    ]
+}
+
+/// Makes the next transaction inherit the modes of the one that is about to end, or that an error has already ended.
+pub fn chain() {
+    if backend::has_failed() && MODES.get().is_none() {
+        MODES.set(LAST_MODES.get());
+    } else {
+        IS_CHAINED.set(true);
+    }
+}
+
+pub fn end_transaction() {
+    HAS_READ_HERE.set(false);
+    IS_MOVED.set(false);
+    let modes = MODES.take().map(|modes| Modes {
+        read_only_in: modes.read_only_in.filter(|level| *level == Subtransaction::TOP),
+        ..modes
+    });
+    LAST_MODES.set(modes);
+    if IS_CHAINED.take() {
+        MODES.set(modes);
+    }
+}
+
+/// Whether a statement with this need must run on the writer.
+pub fn runs_on_writer(need: Need) -> bool {
+    if is_moved() || !is_on() {
+        return is_moved();
+    }
+    if !backend::has_one_snapshot() {
+        // A write in a read-only transaction gets PostgreSQL's own error here.
+        return replay::is_behind() || need == Need::Function || need == Need::Write && !is_read_only();
+    }
+    if is_read_only() && !is_serializable() {
+        return replay::is_behind() && !HAS_READ_HERE.get();
+    }
+    if HAS_READ_HERE.get() && need != Need::None {
+        refuse("a transaction that already has a snapshot of this replica");
+    }
+    !HAS_READ_HERE.get()
+}
+
+/// Raises the error for something that forwarding cannot do as PostgreSQL would.
+pub fn refuse(what: &str) -> ! {
+    let hint = match upstream::address() {
+        Some(address) => format!("Connect to the writer, at {address}."),
+        None => "Connect to the writer.".to_owned(),
+    };
+    report::error(
+        PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+        format!("write forwarding does not support {what}"),
+        |report| report.set_hint(hint),
+    )
+}

@@ -1,0 +1,36 @@
+//! The writer to which this replica forwards.
+
+use std::fmt;
+
+use crate::shared;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Address {
+    /// `None` if the writer does not listen on TCP.
+    pub host: Option<String>,
+    pub port: u16,
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.host {
+            Some(host) => write!(formatter, "host {host}, port {}", self.port),
+            None => write!(formatter, "port {}", self.port),
+        }
+    }
+}
+
+/// Returns the address of the current writer, if there is one.
+pub fn address() -> Option<Address> {
+    let servers = shared::state().succession.servers();
+    let writer = servers.into_iter().find(|server| !server.is_replica())?;
+    Some(Address {
+        host: writer.host,
+        port: writer.port,
+    })
+}
+
+/// Whether this replica replays the log that a server of this volume writes.
+pub fn is_acceptable(volume: &str) -> bool {
+    volume == shared::state().volume.get()
+}

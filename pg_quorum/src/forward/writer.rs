@@ -1,0 +1,159 @@
+//! The companion's side, on the writer.
+//!
+//! Any client may make its session a companion. That gives it no rights: it only gains the refusals, and takes one of the places.
+
+use std::cell::{Cell, RefCell};
+use std::ffi::CStr;
+use std::sync::atomic::Ordering;
+
+use pgrx::PgSqlErrorCode;
+use pgrx::pg_sys::Oid;
+
+use super::mirror::Mirror;
+use super::protocol::{self, Call, Outcome, Setting};
+use super::routing;
+use crate::pg::forward::backend;
+use crate::pg::forward::commands::Command;
+use crate::pg::forward::settings::{self, Scope};
+use crate::pg::report;
+use crate::settings::forwarding;
+use crate::shared;
+
+thread_local! {
+    static IS_COMPANION: Cell<bool> = const { Cell::new(false) };
+    static SERIAL: Cell<u64> = const { Cell::new(0) };
+    static MIRROR: RefCell<Mirror> = RefCell::new(Mirror::new());
+    /// The settings as the replica knows them, from the transaction's first [`Call::Apply`] on.
+    static KNOWN: RefCell<Option<Vec<Setting>>> = const { RefCell::new(None) };
+}
+
+pub fn is_companion() -> bool {
+    IS_COMPANION.get()
+}
+
+fn answer(name: &CStr, words: &str) {
+    SERIAL.set(SERIAL.get() + 1);
+    backend::send_status(name, &format!("{}{words}", SERIAL.get()));
+}
+
+/// Handles the value of a `SET` of [`protocol::CALL`].
+pub fn handle(value: &str) {
+    match Call::parse(value) {
+        Some(Call::Open { role, database }) if !is_companion() && !shared::state().is_replica() => {
+            open(role, database)
+        }
+        Some(Call::Apply(settings)) if is_companion() => apply(&settings),
+        Some(Call::Report) if is_companion() => report_changes(),
+        _ => report::error(
+            PgSqlErrorCode::ERRCODE_CANT_CHANGE_RUNTIME_PARAM,
+            "parameter \"pg_quorum.companion\" is reserved for write forwarding",
+            |report| report.set_hint("To forward writes, set pg_quorum.forward_writes on a replica."),
+        ),
+    }
+}
+
+fn open(role: Oid, database: Oid) {
+    if backend::login() != (role, database) {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INVALID_AUTHORIZATION_SPECIFICATION,
+            "the name of the session's user or database has another meaning on the writer",
+            |report| report.set_hint("Connect again."),
+        );
+    }
+    let (state, limit) = (shared::state(), forwarding::max_companions());
+    let take_place = |count| (count < limit).then_some(count + 1);
+    if state
+        .companions
+        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_place)
+        .is_err()
+    {
+        report::error(
+            PgSqlErrorCode::ERRCODE_TOO_MANY_CONNECTIONS,
+            "too many sessions of replicas forward writes",
+            |report| {
+                report
+                    .set_detail(format!("The writer admits {limit}."))
+                    .set_hint("Close some of them, or raise pg_quorum.max_companions on the writer.")
+            },
+        );
+    }
+    backend::at_exit(|| {
+        shared::state().companions.fetch_sub(1, Ordering::Relaxed);
+    });
+    IS_COMPANION.set(true);
+    // The replica's session may be busy with reads. If it ends, a statement that waits for a lock must end too.
+    settings::set_session_default(c"idle_session_timeout", c"0");
+    settings::set_session_default(c"client_connection_check_interval", c"1s");
+    answer(protocol::VOLUME, &format!(" {}", state.volume.get()));
+}
+
+fn apply(wanted: &[Setting]) {
+    for setting in wanted {
+        if settings::get(&setting.name).as_ref() != Some(&setting.value) {
+            let author = settings::within_own_rights(setting.author);
+            settings::set(&setting.name, &setting.value, author, Scope::Transaction);
+        }
+    }
+    KNOWN.set(Some(read_settings()));
+}
+
+fn read_settings() -> Vec<Setting> {
+    MIRROR.with_borrow_mut(|mirror| {
+        mirror.include(c"transaction_read_only");
+        mirror.read()
+    })
+}
+
+/// Sends the settings that the user's code has changed. Also called before a commit, for those of deferred triggers.
+pub fn report_changes() {
+    let Some(known) = KNOWN.take() else {
+        return;
+    };
+    if settings::scope_of_change(c"client_encoding").is_some() {
+        routing::refuse("a change of client_encoding by a function");
+    }
+    let now = read_settings();
+    let is_known = |setting: &Setting| {
+        known
+            .iter()
+            .any(|old| old.name == setting.name && old.value == setting.value)
+    };
+    let changed = now.iter().filter(|setting| !is_known(setting));
+    let changes: Vec<_> = changed
+        .filter_map(|setting| {
+            Some(Setting {
+                scope: settings::scope_of_change(&setting.name)?,
+                ..setting.clone()
+            })
+        })
+        .collect();
+    if !changes.is_empty() {
+        answer(protocol::CHANGES, &protocol::encode(&changes));
+    }
+    KNOWN.set(Some(now));
+}
+
+/// Tells the replica how the transaction has ended. A commit is durable by now.
+pub fn report_outcome(is_committed: bool) {
+    KNOWN.set(None);
+    let commit_end = backend::commit_end().filter(|_| is_committed);
+    let durable_end = shared::state().vdl();
+    let outcome = Outcome {
+        is_committed,
+        has_written: commit_end.is_some(),
+        durable_end: commit_end.map_or(durable_end, |end| end.max(durable_end)),
+    };
+    answer(protocol::OUTCOME, &outcome.encode());
+}
+
+/// Refuses a command of the user's code whose effect the replica's session would not see. `name` returns the command's name.
+pub fn check(command: Command, name: impl FnOnce() -> String) {
+    match command {
+        Command::Unsupported | Command::OfServer => routing::refuse(&name()),
+        // The replica would replay this lock, and the session's next statement would wait for it for ever.
+        Command::Lock {
+            is_access_exclusive: true,
+        } => routing::refuse("LOCK in ACCESS EXCLUSIVE mode"),
+        _ => {}
+    }
+}
