@@ -20,6 +20,8 @@ pub mod lone_node;
 pub mod members;
 pub mod ports;
 pub mod postgres_tests;
+pub mod region_link;
+pub mod regions;
 pub mod replica;
 pub mod s3;
 pub mod sample;

@@ -8,7 +8,9 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use tls::TlsFiles;
 
-use crate::commands::{archive, compute, database, doctor, failover, heal, node, pki, replica, volume, wal};
+use crate::commands::{
+    archive, compute, database, doctor, failover, follower, heal, node, pki, replica, volume, wal,
+};
 use crate::invocation::Invocation;
 use crate::output::print_text;
 
@@ -76,6 +78,9 @@ enum Command {
     Pki(pki::PkiCommand),
     /// Make another server the volume's writer
     Failover(failover::FailoverCommand),
+    /// Keep a copy of a volume in a second region, and make it the primary
+    #[command(subcommand)]
+    Follower(follower::FollowerCommand),
     /// Replace lost segments of volumes that have no server
     Heal(heal::HealCommand),
     /// Check whether the volumes would survive a failure now
@@ -163,6 +168,7 @@ fn run(cli: &Cli) -> Result<bool> {
             Command::Doctor(command) => doctor::run(&context, command).await,
             Command::Pki(command) => pki::run(&context, command),
             Command::Failover(command) => failover::run(&context, command).await,
+            Command::Follower(command) => follower::run(&context, command).await,
             Command::Completions { shell } => print_completions(*shell).map(|()| true),
             Command::ManPages { directory } => write_man_pages(directory).map(|()| true),
         }

@@ -1,6 +1,6 @@
 //! `quorumctl volume clone`.
 
-mod moment;
+pub(super) mod moment;
 
 use std::path::PathBuf;
 

@@ -152,7 +152,7 @@ async fn hand_over(invocation: &Invocation<'_>, name: &str, command: &FailoverCo
     })
 }
 
-fn find<'a>(servers: &'a [ServerReport], name: &str) -> Result<&'a ServerReport> {
+pub(super) fn find<'a>(servers: &'a [ServerReport], name: &str) -> Result<&'a ServerReport> {
     let is_meant = |server: &&ServerReport| {
         server.name == name || address(server) == name || server.compute.to_string() == name
     };

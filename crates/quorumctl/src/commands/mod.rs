@@ -7,6 +7,7 @@ pub mod database;
 pub mod doctor;
 mod export;
 pub mod failover;
+pub mod follower;
 pub mod heal;
 pub mod node;
 pub mod pki;

@@ -17,6 +17,9 @@ const STEP_BYTES: u64 = 16 << 20;
 const VDL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
 
+/// A `TimestampTz` after every transaction: about the year 4000.
+const FAR_FUTURE: i64 = 1 << 56;
+
 /// The nodes' log does not reach back to this time.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -31,6 +34,7 @@ struct Search {
     before_later: Option<Lsn>,
     /// The end of the last transaction before that one.
     last_end: Option<Lsn>,
+    last_time: Option<Timestamp>,
     /// Whether a database is created or dropped between the two, which takes effect before the commit.
     changes_database: bool,
 }
@@ -38,38 +42,7 @@ struct Search {
 /// Returns the positions at which the volume has exactly the transactions before the first one that ended after `time`.
 pub async fn find(config: &ClientConfig, time: Timestamp) -> Result<RangeInclusive<Lsn>> {
     let (volume, is_complete) = observe_all_commits(config).await?;
-    let mut transport = config.transport.clone();
-    // Log that is no longer kept does not come back.
-    transport.timeouts.quorum = Duration::ZERO;
-    let mut search = Search {
-        time,
-        before_later: None,
-        last_end: None,
-        changes_database: false,
-    };
-    let step = STEP_BYTES.min(volume.facts.wal_segment_bytes.into());
-    let (mut start, mut unsearched) = (volume.vdl, Vec::new());
-    let last_end = loop {
-        let gone = || LogGone(time);
-        let end = start;
-        start = Lsn(end.0.checked_sub(1).with_context(gone)? / step * step);
-        let (mut reader, mut wal) = (read_wal(&volume, start, end, &transport)?, Vec::new());
-        while let Some(chunk) = reader.next().await.with_context(gone)? {
-            wal.extend_from_slice(&chunk.wal);
-        }
-        wal.append(&mut unsearched);
-        if let Some(boundary) = first_record_boundary(&volume.facts, start, &wal) {
-            search.prepend(
-                &volume,
-                boundary,
-                wal.split_off(boundary.bytes_since(start) as usize),
-            )?;
-        }
-        unsearched = wal;
-        if let Some(last_end) = search.last_end {
-            break last_end;
-        }
-    };
+    let (search, last_end) = search_back(&volume, config, time).await?;
     if search.before_later.is_none() {
         ensure!(time <= Timestamp::now(), "{time} has not been reached");
         ensure!(
@@ -79,6 +52,53 @@ pub async fn find(config: &ClientConfig, time: Timestamp) -> Result<RangeInclusi
     }
     let limit = search.before_later.unwrap_or(volume.vdl);
     Ok(last_end..=if search.changes_database { last_end } else { limit })
+}
+
+/// Returns when the last transaction at or below `end` has ended.
+pub async fn last_transaction(config: &ClientConfig, end: Lsn) -> Result<Timestamp> {
+    let volume = Attachment {
+        vdl: end,
+        ..observe_volume(config).await?
+    };
+    let (search, _) = search_back(&volume, config, Timestamp::from_postgres(FAR_FUTURE)).await?;
+    search.last_time.context("the log has no transaction")
+}
+
+/// Searches from the VDL back to the last transaction that ended at or before `time`, and returns its end.
+async fn search_back(volume: &Attachment, config: &ClientConfig, time: Timestamp) -> Result<(Search, Lsn)> {
+    let mut transport = config.transport.clone();
+    // Log that is no longer kept does not come back.
+    transport.timeouts.quorum = Duration::ZERO;
+    let mut search = Search {
+        time,
+        before_later: None,
+        last_end: None,
+        last_time: None,
+        changes_database: false,
+    };
+    let step = STEP_BYTES.min(volume.facts.wal_segment_bytes.into());
+    let (mut start, mut unsearched) = (volume.vdl, Vec::new());
+    loop {
+        let gone = || LogGone(time);
+        let end = start;
+        start = Lsn(end.0.checked_sub(1).with_context(gone)? / step * step);
+        let (mut reader, mut wal) = (read_wal(volume, start, end, &transport)?, Vec::new());
+        while let Some(chunk) = reader.next().await.with_context(gone)? {
+            wal.extend_from_slice(&chunk.wal);
+        }
+        wal.append(&mut unsearched);
+        if let Some(boundary) = first_record_boundary(&volume.facts, start, &wal) {
+            search.prepend(
+                volume,
+                boundary,
+                wal.split_off(boundary.bytes_since(start) as usize),
+            )?;
+        }
+        unsearched = wal;
+        if let Some(last_end) = search.last_end {
+            return Ok((search, last_end));
+        }
+    }
 }
 
 /// Also returns whether the VDL covers everything that was acknowledged before the call.
@@ -108,7 +128,9 @@ impl Search {
                     (self.before_later, self.changes_database) = (Some(at), false);
                     break;
                 }
-                Some(_) => (self.last_end, changes_database) = (Some(record.end), false),
+                Some(time) => {
+                    (self.last_end, self.last_time, changes_database) = (Some(record.end), Some(time), false)
+                }
                 None => {
                     changes_database |=
                         Record::decode(&record, major).is_ok_and(|record| record.rmgr == Rmgr::Database)

@@ -1,0 +1,105 @@
+//! `quorumctl follower`: a volume in a second region. `--nodes` names the region whose volume the command is about.
+
+mod checks;
+mod run;
+mod status;
+mod switchover;
+
+use anyhow::{Context, Result};
+use clap::Subcommand;
+use client::{ClientConfig, HeldVolume, LocatedVolume, NodeWatch, VolumeList};
+use types::{Owner, SourceVolume};
+
+use crate::invocation::Invocation;
+
+#[derive(Subcommand, Debug)]
+pub enum FollowerCommand {
+    /// Append the log of their sources to the followers on these nodes, until stopped
+    Run(run::Run),
+    /// Show each volume's role, and how far followers are behind
+    #[command(after_help = "The exit status is 1 if a follower is not streaming.")]
+    Status,
+    /// Make this follower the primary without loss. Its source then follows it
+    Switchover(switchover::SwitchoverCommand),
+    /// Make this follower the primary although its source may be lost
+    Promote(switchover::Promote),
+}
+
+pub async fn run(invocation: &Invocation<'_>, command: &FollowerCommand) -> Result<bool> {
+    match command {
+        FollowerCommand::Run(command) => run::run(invocation, command).await,
+        FollowerCommand::Status => status::run(invocation).await,
+        FollowerCommand::Switchover(command) => switchover::switch_over(invocation, command).await,
+        FollowerCommand::Promote(command) => switchover::promote(invocation, command).await,
+    }
+}
+
+/// Returns how to reach a source. Its credentials are found as if its nodes and UUID had been given on the command line.
+fn source_config(invocation: &Invocation<'_>, source: &SourceVolume) -> Result<ClientConfig> {
+    let nodes = source.nodes.join(",");
+    let there = Invocation {
+        nodes: Some(&nodes),
+        volume: Some(source.volume),
+        ..invocation.clone()
+    };
+    there
+        .config()
+        .with_context(|| format!("the source {}", source.volume))
+}
+
+/// Returns how to reach a volume of these nodes.
+fn own_config(invocation: &Invocation<'_>, located: &LocatedVolume) -> Result<ClientConfig> {
+    let own = Invocation {
+        volume: Some(located.volume),
+        ..invocation.clone()
+    };
+    own.config()
+}
+
+/// Returns the owner of this process's epochs.
+fn owner(command: &str) -> Owner {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let (host, process) = (host.trim(), std::process::id());
+    HeldVolume::owner(format!(
+        "quorumctl follower {command} on {host}, process {process}"
+    ))
+}
+
+/// Lists the volumes of `--volume`, or of all the user's tokens, without opening any.
+#[derive(Default)]
+struct Volumes(Vec<NodeWatch>);
+
+impl Volumes {
+    async fn list(&mut self, invocation: &Invocation<'_>) -> Result<Vec<LocatedVolume>> {
+        let mut configs = vec![invocation.config()?];
+        if invocation.volume.is_none() {
+            configs.extend(invocation.further_configs()?);
+        }
+        self.0.resize_with(configs.len(), NodeWatch::default);
+        let (mut volumes, mut problem) = (Vec::new(), None);
+        for (watch, config) in self.0.iter_mut().zip(&configs) {
+            let reports = watch.query(config).await?;
+            if reports.iter().all(|report| report.outcome.is_err()) {
+                problem = reports.first().and_then(|report| {
+                    Some(format!("{} {}", report.address, report.outcome.as_ref().err()?))
+                });
+            }
+            let listed = VolumeList::of(&reports).0.into_iter().map(|listed| listed.volume);
+            let wanted = listed.filter(|volume| invocation.volume.is_none_or(|own| own == *volume));
+            volumes.extend(wanted.filter_map(|volume| LocatedVolume::among(&reports, volume)));
+        }
+        if let Some(problem) = problem.filter(|_| volumes.is_empty()) {
+            anyhow::bail!("no storage node answers: {problem}");
+        }
+        volumes.sort_by_key(|located| located.volume);
+        volumes.dedup_by_key(|located| located.volume);
+        Ok(volumes)
+    }
+}
+
+/// Returns a volume's name, or else its UUID.
+fn label(located: &LocatedVolume) -> String {
+    located
+        .name()
+        .map_or_else(|| located.volume.to_string(), ToString::to_string)
+}

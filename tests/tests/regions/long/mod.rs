@@ -1,0 +1,1 @@
+//! Tests that run only when the suite is named.
