@@ -87,6 +87,7 @@ pub fn check_refusal(error: &TakeError) {
         | TakeError::WhichVolume(_)
         | TakeError::OtherCluster { .. }
         | TakeError::OtherContent { .. }
+        | TakeError::Role(_)
         | TakeError::Contradiction(_) => fail("nothing lost", error),
     }
 }
