@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use types::{Lsn, Membership, SegmentMember};
 
+use crate::kernel::Region;
 use crate::ledger::{self, check_pages, fail};
 use crate::list::{self, BLOCKS, CAPACITY, FORK, Log, Record, Rows};
 
@@ -26,7 +27,10 @@ const READ_PATIENCE: Duration = Duration::from_secs(5);
 /// The most commits that wait at a time.
 const SESSIONS: usize = 8;
 /// The writes of the last compute of a run. Earlier ones leave room for them.
-const LAST_WRITES: usize = 3;
+pub const LAST_WRITES: usize = 3;
+/// The number of quick writes with which a writer meets a switchover, and the longest pause between them.
+const RUSH_WRITES: usize = 30;
+const RUSH_PAUSE: Duration = Duration::from_millis(30);
 /// How many durable records the read point is behind at most.
 const READ_POINT_LAG: usize = 20;
 
@@ -50,6 +54,8 @@ struct Writer {
     /// The ends and the writes of the commits that are not acknowledged.
     waiting: RefCell<VecDeque<(Lsn, usize)>>,
     is_done: Cell<bool>,
+    /// The number of quick writes that are left.
+    rush: Cell<usize>,
 }
 
 /// The volume's log, and this writer's records after it.
@@ -82,6 +88,7 @@ pub fn check_refusal(error: &TakeError) {
         | TakeError::OwnerAlive { .. }
         | TakeError::Superseded { .. }
         | TakeError::Contended { .. } => tracing::info!("cannot take the volume: {error}"),
+        TakeError::Role(_) => ledger::count("servers refused by a follower"),
         TakeError::Config(_)
         | TakeError::NoVolume { .. }
         | TakeError::WhichVolume(_)
@@ -134,7 +141,8 @@ fn kind_of_change(before: &Membership, after: &Membership) -> &'static str {
 impl Compute {
     /// Runs until it has lost the volume, or cannot take it.
     pub async fn run(self, random: Random) {
-        let certain_at_begin = ledger::with(|ledger| ledger.oracle.certain());
+        let (certain_at_begin, promotions) =
+            ledger::with(|ledger| (ledger.oracle.certain(), ledger.primaries.promotions()));
         let ready = match take_volume(&self.config, self.request.clone(), &log_progress).await {
             Ok(Taken::Ready(ready)) => ready,
             Ok(Taken::Empty(_)) => fail("nothing lost", "the volume is empty"),
@@ -143,7 +151,7 @@ impl Compute {
         let (start, attachment) = (ready.attachment.start_lsn(), ready.attachment);
         tracing::info!("epoch {} starts at {start}", attachment.epoch);
         let log = ledger::with(|ledger| {
-            ledger.note_holder(&attachment);
+            ledger.note_holder(&attachment, promotions);
             ledger.add("takeovers", 1);
             ledger.add(
                 "takeovers during a change",
@@ -164,9 +172,11 @@ impl Compute {
             log,
             waiting: RefCell::default(),
             is_done: Cell::new(false),
+            rush: Cell::new(0),
         };
         tokio::select! {
             () = writer.hold() => {}
+            () = writer.give_way() => {}
             () = writer.serve(start, certain_at_begin) => {}
         }
     }
@@ -195,7 +205,10 @@ impl Writer {
             let appender = self.appender();
             let renewal = async {
                 self.heal_until_contested(&appender).await;
-                renew_volume(&self.attachment(), &self.compute.config.transport, &log_progress).await
+                let promotions = ledger::with(|ledger| ledger.primaries.promotions());
+                let (current, transport) = (self.attachment(), &self.compute.config.transport);
+                let renewed = renew_volume(&current, transport, &log_progress).await;
+                renewed.inspect(|renewed| ledger::with(|ledger| ledger.note_holder(renewed, promotions)))
             };
             let renewed = tokio::select! {
                 renewed = renewal => renewed,
@@ -205,7 +218,6 @@ impl Writer {
                 return ledger::count("writers fenced");
             };
             ledger::count("renewals");
-            ledger::with(|ledger| ledger.note_holder(&renewed));
             self.appender.replace(
                 self.compute
                     .start_appender(&renewed, appender.appended_to(), &self.log),
@@ -214,13 +226,34 @@ impl Writer {
         }
     }
 
+    /// Reacts to switchovers, and returns when the process is to end. Fencing must not depend on it: mostly, it gives up only its lease.
+    async fn give_way(&self) {
+        let drains = || ledger::with(|ledger| ledger.volume(Region::current()).drains);
+        loop {
+            let seen = drains();
+            while drains() == seen {
+                sleep(POLL / 2).await;
+            }
+            let reaction = self.random.borrow_mut().below(20);
+            if reaction > 0 {
+                self.rush.set(RUSH_WRITES);
+                self.appender().leave(POLL).await;
+            }
+            if reaction > 14 {
+                return;
+            }
+        }
+    }
+
     async fn acknowledge(&self, appender: &Appender) {
         let mut durability = appender.durability();
         loop {
             let vdl = durability.borrow_and_update().vdl;
-            let Attachment { epoch, history, .. } = &*self.attachment();
+            let attachment = self.attachment();
+            let Attachment { epoch, history, .. } = &*attachment;
             ledger::with(|ledger| {
                 ledger.claim_durable(format_args!("the writer of epoch {epoch}"), history, vdl);
+                ledger.primaries.note_durable(&attachment, vdl);
                 while let Some((_, write)) = self.waiting.borrow_mut().pop_front_if(|(end, _)| *end <= vdl) {
                     ledger.acknowledge(write);
                 }
@@ -266,7 +299,9 @@ impl Writer {
             }
             sleep(POLL).await;
         };
-        if let Err(problem) = ledger::with(|ledger| ledger.oracle.read(&list, certain_at_begin)) {
+        if !ledger::with(|ledger| ledger.primaries.has_forked)
+            && let Err(problem) = ledger::with(|ledger| ledger.oracle.read(&list, certain_at_begin))
+        {
             fail("client", problem);
         }
         tokio::join!(self.write(start, list.len()), self.read_at_random(reader, start));
@@ -310,7 +345,11 @@ impl Writer {
             false => CAPACITY - LAST_WRITES,
         };
         for position in length..limit {
-            let pause = self.random.borrow_mut().up_to(self.compute.pause);
+            let longest = match self.rush.replace(self.rush.get().saturating_sub(1)) {
+                0 => self.compute.pause,
+                _ => RUSH_PAUSE,
+            };
+            let pause = self.random.borrow_mut().up_to(longest);
             sleep(pause).await;
             while self.waiting.borrow().len() >= SESSIONS {
                 sleep(self.compute.pause).await;

@@ -75,7 +75,7 @@ pub enum Repair {
 pub struct Faults {
     pub duration: Duration,
     /// The probability of a fault at each step, in percent.
-    rate: usize,
+    pub rate: usize,
     weights: Vec<(Fault, usize)>,
     repairs: Vec<(Duration, Repair)>,
     /// The nodes that have missed the import, were wiped, or have died.
@@ -194,9 +194,9 @@ impl World {
                 any.set_clock(jump, self.random.pick(&[0, 30, 100, 300]));
                 return Some(Repair::SetClock(any));
             }
-            Fault::Rival => _ = self.start_compute(false),
+            Fault::Rival => _ = self.start_rival(),
             Fault::RivalDies => {
-                let rival = self.start_compute(false);
+                let rival = self.start_rival();
                 kernel::wait_for_sync(node, AMBUSH);
                 std::thread::sleep(self.random.up_to(AMBUSH / 4));
                 rival.lose_power();

@@ -11,8 +11,9 @@ use testkit::records::BASE;
 use types::{ComputeId, Epoch, History, Lsn, Membership, SegmentId, Share};
 use uuid::Uuid;
 
-use crate::kernel::{self, MachineId};
+use crate::kernel::{self, MachineId, Region};
 use crate::list::{self, Log, Record, Rows};
+use crate::primaries::Primaries;
 
 const WRITE_QUORUM: usize = 4;
 
@@ -22,12 +23,8 @@ pub struct Ledger {
     pub counts: BTreeMap<String, u64>,
     /// The records that each writer has made.
     written: BTreeMap<Uuid, Log>,
-    /// The longest log that anybody has taken for durable.
-    pub durable: Log,
-    /// How much of it was taken for durable under each epoch.
-    claims: BTreeMap<Epoch, Lsn>,
-    /// Where each epoch that was held has started.
-    starts: BTreeMap<Epoch, Lsn>,
+    volumes: [Volume; 2],
+    pub primaries: Primaries,
     pub last_held: BTreeMap<ComputeId, u64>,
     pub segments: BTreeMap<SegmentId, SegmentMarks>,
     /// The last compute's members and the end of its log, while it has nothing left to write or to heal.
@@ -36,6 +33,57 @@ pub struct Ledger {
     voters: BTreeSet<String>,
     /// Whether a write quorum was lost during a replacement or before the first VDL, so that the volume can only be exported.
     pub is_beyond_rebuild: bool,
+}
+
+/// The volume of one region. A process makes claims only about that of its own.
+#[derive(Default)]
+pub struct Volume {
+    /// The longest log that anybody has taken for durable.
+    pub durable: Log,
+    /// How much of it was taken for durable under each epoch.
+    claims: BTreeMap<Epoch, Lsn>,
+    /// Where each epoch that was held has started.
+    starts: BTreeMap<Epoch, Lsn>,
+    /// The epoch and the whole log of its latest server. Any record that a follower may have is there.
+    latest: (Epoch, Log),
+    /// The writes that its servers have acknowledged.
+    pub acknowledged: Vec<usize>,
+    /// The number of times that a switchover has asked its writer to stop.
+    pub drains: usize,
+    /// The end of a log that has diverged from its source's.
+    pub diverged_end: Option<Lsn>,
+}
+
+impl Volume {
+    pub fn durable_end(&self) -> Lsn {
+        self.durable.last().map_or(BASE, |record| record.raw.end)
+    }
+
+    /// Checks that each epoch starts with all that is durable under an earlier one, whichever has acted first.
+    fn check_starts(&self) {
+        let (mut claims, mut highest) = (self.claims.iter().peekable(), (Lsn::INVALID, Epoch::NONE));
+        for (later, start) in &self.starts {
+            while let Some((earlier, claim)) = claims.next_if(|(earlier, _)| *earlier < later) {
+                highest = highest.max((*claim, *earlier));
+            }
+            let (claim, earlier) = highest;
+            if claim > *start {
+                fail(
+                    "nothing lost",
+                    format!("{claim} is durable under epoch {earlier}, but epoch {later} starts at {start}"),
+                );
+            }
+        }
+    }
+}
+
+/// Returns the end of the first record that is not the same in both logs.
+fn first_difference(log: &Log, other: &Log) -> Option<Lsn> {
+    let different = log
+        .iter()
+        .zip(other)
+        .find(|(own, other)| !Arc::ptr_eq(own, other));
+    different.map(|(record, _)| record.raw.end)
 }
 
 /// What a segment has reported, and may not forget.
@@ -87,11 +135,24 @@ impl Ledger {
         *self.counts.entry(what.to_owned()).or_default() += count;
     }
 
+    pub fn volume(&mut self, region: Region) -> &mut Volume {
+        &mut self.volumes[region as usize]
+    }
+
+    /// Returns the durable log of the caller's region.
+    pub fn durable(&self) -> &Log {
+        &self.volumes[Region::current() as usize].durable
+    }
+
     pub fn note_written(&mut self, epoch: Epoch, record: Arc<Record>) {
+        let (latest, log) = &mut self.volume(Region::current()).latest;
+        if latest.writer == epoch.writer {
+            log.push(record.clone());
+        }
         self.written.entry(epoch.writer).or_default().push(record);
     }
 
-    /// Returns the log of a history up to `end`, as its writers have made it.
+    /// Returns the log of a history up to `end`, as its writers have made it. An epoch without a server has the other region's records.
     pub fn log_of(&self, history: &History, end: Lsn) -> Log {
         let entries = history.entries();
         let ends = entries
@@ -99,14 +160,15 @@ impl Ledger {
             .skip(1)
             .map(|next| next.start_lsn.min(end))
             .chain([end]);
-        let parts = entries.iter().zip(ends).filter_map(|(entry, end)| {
-            Some(list::between(
-                self.written.get(&entry.epoch.writer)?,
-                entry.start_lsn,
-                end,
-            ))
+        let (_, relayed) = &self.volumes[Region::current().other() as usize].latest;
+        let parts = entries.iter().zip(ends).flat_map(|(entry, end)| {
+            let log = self.written.get(&entry.epoch.writer).unwrap_or(relayed);
+            list::between(log, entry.start_lsn, end)
         });
-        parts.flatten().cloned().collect()
+        // A history may have been shortened.
+        let begin = entries.first().map_or(BASE, |first| first.start_lsn.min(end));
+        let before = list::up_to(self.durable(), begin);
+        before.iter().chain(parts).cloned().collect()
     }
 
     /// Checks that somebody may take the log of a history for durable up to `end`.
@@ -119,23 +181,34 @@ impl Ledger {
                 format!("{who} takes {end} for durable, where no record of {history:?} ends"),
             );
         }
-        if let Some((record, _)) = log
-            .iter()
-            .zip(&self.durable)
-            .find(|(own, other)| !Arc::ptr_eq(own, other))
-        {
-            let at = record.raw.end;
+        if let Some(at) = first_difference(&log, self.durable()) {
             fail(
                 "one durable log",
                 format!("{who} and somebody else take different records for durable at {at}"),
             );
         }
-        let claim = self.claims.entry(last.epoch).or_default();
-        *claim = log.last().map_or(*claim, |record| record.raw.end.max(*claim));
-        if log.len() > self.durable.len() {
-            self.durable = log;
+        let region = Region::current();
+        if !self.primaries.has_forked
+            && let Some(at) = first_difference(&log, &self.volume(region.other()).durable)
+        {
+            fail(
+                "one log in both regions",
+                format!("{who} and the other region take different records for durable at {at}"),
+            );
         }
-        self.check_starts();
+        let volume = self.volume(region);
+        if let Some(diverged) = volume.diverged_end.filter(|diverged| end > *diverged) {
+            fail(
+                "diverged",
+                format!("{who} continues a log that has diverged, from {diverged} to {end}"),
+            );
+        }
+        let claim = volume.claims.entry(last.epoch).or_default();
+        *claim = log.last().map_or(*claim, |record| record.raw.end.max(*claim));
+        if log.len() > volume.durable.len() {
+            volume.durable = log;
+        }
+        volume.check_starts();
     }
 
     pub fn note_voters(&mut self, membership: &Membership) {
@@ -150,7 +223,10 @@ impl Ledger {
     /// Checks that a write quorum of voters' disks has synced a write, and tells the oracle.
     pub fn acknowledge(&mut self, write: usize) {
         let disks = kernel::disks_that_synced(write as u32).into_iter();
-        let copies = disks.filter(|machine| self.has_voted(*machine)).count();
+        let region = Region::current();
+        let copies = disks
+            .filter(|machine| machine.region() == region && self.has_voted(*machine))
+            .count();
         if copies < WRITE_QUORUM {
             fail(
                 "enough copies",
@@ -158,12 +234,13 @@ impl Ledger {
             );
         }
         self.oracle.confirm(write);
+        self.volume(region).acknowledged.push(write);
         self.add("commits acknowledged", 1);
     }
 
     /// Checks that an exported log has all records that anybody has taken for durable.
     pub fn check_export(&self, log: &Log) {
-        let mut records = self.durable.iter().enumerate();
+        let mut records = self.durable().iter().enumerate();
         if let Some((_, lost)) =
             records.find(|(index, record)| !log.get(*index).is_some_and(|own| Arc::ptr_eq(own, record)))
         {
@@ -174,8 +251,8 @@ impl Ledger {
         }
     }
 
-    /// Checks the start of an epoch that a write quorum has reached.
-    pub fn note_holder(&mut self, attachment: &Attachment) {
+    /// Checks the start of a server's epoch that a write quorum has reached. `promotions` is [`Primaries::promotions`] as of its request.
+    pub fn note_holder(&mut self, attachment: &Attachment, promotions: usize) {
         let Attachment {
             epoch,
             history,
@@ -183,25 +260,22 @@ impl Ledger {
             ..
         } = attachment;
         self.note_voters(&attachment.membership);
-        self.starts.insert(*epoch, attachment.start_lsn());
+        self.primaries.admit(attachment, promotions);
+        self.written.entry(epoch.writer).or_default();
+        let (region, log) = (Region::current(), self.log_of(history, Lsn::MAX));
+        let volume = self.volume(region);
+        volume.starts.insert(*epoch, attachment.start_lsn());
+        if volume.latest.0 < *epoch {
+            let (_, before) = std::mem::replace(&mut volume.latest, (*epoch, log));
+            let is_cut = before.len() > volume.latest.1.len();
+            self.add("tails lost", is_cut.into());
+        }
         self.last_held.insert(owner.compute, epoch.number);
         self.claim_durable(
             format_args!("the holder of epoch {epoch}"),
             history,
             attachment.start_lsn(),
         );
-    }
-
-    /// Checks that each epoch starts with all that is durable under an earlier one, whichever has acted first.
-    fn check_starts(&self) {
-        for (later, start) in &self.starts {
-            if let Some((earlier, claim)) = self.claims.range(..later).find(|(_, claim)| *claim > start) {
-                fail(
-                    "nothing lost",
-                    format!("{claim} is durable under epoch {earlier}, but epoch {later} starts at {start}"),
-                );
-            }
-        }
     }
 
     /// Checks a segment's report against its earlier ones.

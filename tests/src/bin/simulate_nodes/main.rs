@@ -3,9 +3,10 @@
 //!
 //! * `kernel`: threads, clocks, network and disks that a seed determines
 //! * `world`: the course of a run, `faults`: what strikes in it, and `shares`: its splits
+//! * `regions`: the course of a run with two volumes, which follow each other in turn
 //! * `node`, `compute`, `tools`: the processes
 //! * `list`: the clients' data as records and pages
-//! * `ledger`: what all processes have claimed, and the invariants
+//! * `ledger`: what all processes have claimed, and the invariants, and `primaries`: those between two volumes
 
 mod compute;
 mod faults;
@@ -13,6 +14,8 @@ mod kernel;
 mod ledger;
 mod list;
 mod node;
+mod primaries;
+mod regions;
 mod shares;
 mod tools;
 mod world;
@@ -21,10 +24,14 @@ use std::fmt;
 
 use anyhow::Context;
 use clap::Parser;
+use testkit::Random;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
-use crate::kernel::MachineId;
+use crate::kernel::{MachineId, Region};
+use crate::regions::{Regions, Story};
+use crate::shares::SharePlan;
+use crate::world::World;
 
 /// Prints the run's counts as JSON. Standard error gets each fault, the logs of all processes, and the invariant that is violated.
 #[derive(Parser)]
@@ -33,6 +40,9 @@ struct Arguments {
     /// Let all disks confirm syncs without doing them, which the checkers must find.
     #[arg(long)]
     lying_disks: bool,
+    /// Run two volumes in two regions.
+    #[arg(long, value_name = "STORY", conflicts_with = "lying_disks")]
+    regions: Option<Story>,
 }
 
 fn main() -> anyhow::Result<()> {
@@ -48,7 +58,16 @@ fn main() -> anyhow::Result<()> {
         .with_ansi(false)
         .init();
 
-    world::World::new(arguments.seed, arguments.lying_disks).run();
+    kernel::mount_empty(world::ROOT.as_ref(), world::DISK_BYTES);
+    if let Some(story) = arguments.regions {
+        Regions::new(arguments.seed, story).run();
+    } else {
+        let mut random = Random::new(arguments.seed);
+        let shares = SharePlan::draw(&mut random);
+        World::new(random, Region::East, shares, arguments.lying_disks).run();
+    }
+    let seconds = kernel::now().as_secs();
+    ledger::with(|ledger| ledger.add("simulated seconds", seconds));
     let counts = ledger::with(|ledger| ledger.counts.clone());
     println!("{}", serde_json::to_string(&(kernel::digest(), counts))?);
     kernel::end(0)

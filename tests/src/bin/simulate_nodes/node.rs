@@ -156,7 +156,7 @@ impl Checked {
             };
             if run.records
                 != ledger::with(|ledger| {
-                    list::bytes_of(list::between(&ledger.durable, self.log_end, run.end))
+                    list::bytes_of(list::between(ledger.durable(), self.log_end, run.end))
                 })
             {
                 fail(
@@ -182,7 +182,7 @@ impl Checked {
         }
         let newest = open.derived.indexed_lsn().min(durable_end);
         let earlier = ledger::with(|ledger| {
-            let log = list::up_to(&ledger.durable, newest);
+            let log = list::up_to(ledger.durable(), newest);
             let is_news = has_narrowed || ledger.segments[&id].pages_checked_at < newest;
             is_news.then(|| {
                 log.get(random.below(log.len()))
@@ -211,7 +211,7 @@ fn check_pages(open: &OpenSegment, indexes: &[usize], at: Lsn) -> bool {
     let Ok(pages) = open.derived.pages(&Vec::from_iter(indexes.iter().map(key)), at) else {
         return false;
     };
-    let expected = ledger::with(|ledger| list::expected_pages(list::up_to(&ledger.durable, at)));
+    let expected = ledger::with(|ledger| list::expected_pages(list::up_to(ledger.durable(), at)));
     assert_eq!(pages.len(), indexes.len());
     for (index, page) in indexes.iter().zip(pages) {
         let rows = match page {

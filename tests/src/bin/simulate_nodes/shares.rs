@@ -77,6 +77,16 @@ impl SharePlan {
         }
     }
 
+    pub fn without_shares(losses: Losses) -> SharePlan {
+        SharePlan {
+            created: ShareCount::ONE,
+            aim: ShareCount::ONE,
+            losses,
+            splits: Vec::new(),
+            operator: None,
+        }
+    }
+
     pub fn has_shares(&self) -> bool {
         self.aim > ShareCount::ONE
     }

@@ -68,7 +68,7 @@ pub async fn read_with_old_membership(config: ClientConfig, mut random: Random) 
     };
     loop {
         tokio::time::sleep(random.up_to(READ_PAUSE)).await;
-        let end = ledger::with(|ledger| ledger.durable.last().map_or(BASE, |record| record.raw.end));
+        let end = ledger::with(|ledger| ledger.durable().last().map_or(BASE, |record| record.raw.end));
         if check_durable_pages(&config, volume.clone(), end).await {
             ledger::count("reads with an old membership");
         } else if let Ok(current) = client::observe_volume(&config).await {
@@ -90,7 +90,7 @@ async fn check_durable_pages(config: &ClientConfig, volume: Attachment, at: Lsn)
         check_pages(
             format_args!("an observer at {at}"),
             &pages,
-            list::up_to(&ledger.durable, at),
+            list::up_to(ledger.durable(), at),
         )
     });
     true

@@ -10,12 +10,12 @@ use client::{ClientConfig, OwnFiles, TakeRequest};
 use storage_service::derived::RedoThreads;
 use storage_service::node::NodeConfig;
 use testkit::Random;
-use types::{AzName, ComputeId, NodeName, Owner, SegmentMember, ShareCount, Way};
+use types::{AzName, ComputeId, Lsn, Membership, NodeName, Owner, SegmentMember, ShareCount, Way};
 use uuid::Uuid;
 
 use crate::compute::Compute;
 use crate::faults::{Faults, Repair};
-use crate::kernel::{self, Fsync, MachineId, Weather};
+use crate::kernel::{self, Fsync, MachineId, Region, Weather};
 use crate::ledger::{self, fail};
 use crate::node::NodeProcess;
 use crate::shares::{self, Losses, SharePlan};
@@ -25,6 +25,8 @@ pub const ZONES: usize = 3;
 /// The number of servers that take turns. Each can have several processes, as after a copy of its directory.
 const COMPUTES: usize = 3;
 const PORT: u16 = 7101;
+/// The folder of all disks.
+pub const ROOT: &str = "/tmp";
 pub const DISK_BYTES: u64 = 8 << 30;
 /// How often to start the processes that are missing.
 pub const TICK: Duration = Duration::from_millis(100);
@@ -37,7 +39,9 @@ pub struct NodeMachine {
     pub down_until: Duration,
 }
 
+/// One region, with its volume.
 pub struct World {
+    region: Region,
     pub random: Random,
     pub nodes: Vec<NodeMachine>,
     pub computes: Vec<MachineId>,
@@ -47,7 +51,7 @@ pub struct World {
     pub config: ClientConfig,
     pub fsync: Fsync,
     pub replace_after: Duration,
-    write_pause: Duration,
+    pub write_pause: Duration,
     /// The number of disks so far.
     disks: usize,
 }
@@ -61,18 +65,15 @@ pub fn address_of(node: MachineId) -> String {
 }
 
 impl NodeMachine {
-    fn is_stopping(&self) -> bool {
+    pub fn is_stopping(&self) -> bool {
         self.process.must_stop.load(Ordering::Relaxed) && self.machine.has_process()
     }
 }
 
 impl World {
-    pub fn new(seed: u64, has_lying_disks: bool) -> World {
-        let mut random = Random::new(seed);
-        let shares = SharePlan::draw(&mut random);
+    pub fn new(mut random: Random, region: Region, shares: SharePlan, has_lying_disks: bool) -> World {
         tracing::info!("{shares:?}");
-        let root = std::path::Path::new("/tmp");
-        kernel::mount_empty(root, DISK_BYTES);
+        let root = std::path::Path::new(ROOT);
         let mut settings = NodeConfig::new("", "", String::new(), root.to_owned());
         settings.lease = milliseconds(&mut random, &[1500, 3000]);
         settings.log.file_bytes = random.pick(&[8 << 10, 64 << 10]);
@@ -84,7 +85,10 @@ impl World {
         settings.derived.idle_before_round = milliseconds(&mut random, &[300, 10_000]);
         let redo_threads = NonZeroUsize::MIN.saturating_add(random.below(2));
         let node = |index| {
-            let (machine, name) = (MachineId::add(), format!("n{}", index + 1));
+            let (machine, name) = (
+                MachineId::add(region),
+                format!("{}{}", ["n", "w"][region as usize], index + 1),
+            );
             let mut config = NodeConfig {
                 listen: address_of(machine),
                 data: root.join(&name),
@@ -109,6 +113,7 @@ impl World {
         let nodes = Vec::from_iter((0..shares.nodes()).map(node));
         let addresses = Vec::from_iter(nodes.iter().map(|node| node.process.config.listen.as_str()));
         World {
+            region,
             config: ClientConfig::parse(&addresses.join(",")).expect("the addresses are valid"),
             nodes,
             computes: Vec::new(),
@@ -127,9 +132,6 @@ impl World {
     }
 
     pub fn run(mut self) {
-        self.nodes
-            .iter()
-            .for_each(|node| node.machine.set_fsync(self.fsync));
         self.create_volume();
         let weather = Weather {
             latency: milliseconds(&mut self.random, &[1, 10, 50]),
@@ -160,8 +162,6 @@ impl World {
         if self.shares.losses != Losses::ZoneAndNode || self.lose_zone_and_node() {
             self.heal();
         }
-        let seconds = kernel::now().as_secs();
-        ledger::with(|ledger| ledger.add("simulated seconds", seconds));
     }
 
     fn heal(&mut self) {
@@ -181,7 +181,10 @@ impl World {
     }
 
     /// Makes the volume on the first nodes. Sometimes one of them misses the import.
-    fn create_volume(&mut self) {
+    pub fn create_volume(&mut self) {
+        self.nodes
+            .iter()
+            .for_each(|node| node.machine.set_fsync(self.fsync));
         self.start_nodes();
         std::thread::sleep(30 * self.fsync.longest);
         let (count, members) = (self.shares.created, shares::members(self.shares.created));
@@ -219,16 +222,19 @@ impl World {
         }
     }
 
-    fn start_missing(&mut self, is_last: bool) {
+    pub fn start_missing(&mut self, is_last: bool) {
         self.start_nodes();
         self.computes.retain(|compute| compute.has_process());
         if self.computes.is_empty() && (is_last || !self.faults.is_pending(Repair::StartServer)) {
-            self.start_compute(is_last);
+            match is_last {
+                true => self.start_compute(true, true),
+                false => self.start_rival(),
+            };
         }
     }
 
     fn take_request(&mut self, force: bool) -> TakeRequest {
-        let number = 1 + self.random.below(COMPUTES);
+        let number = 1 + self.region as usize * COMPUTES + self.random.below(COMPUTES);
         let compute = ComputeId(Uuid::from_u128(number as u128));
         TakeRequest {
             owner: Owner {
@@ -242,8 +248,12 @@ impl World {
         }
     }
 
-    pub fn start_compute(&mut self, is_last: bool) -> MachineId {
-        let force = is_last || self.random.chance(60);
+    pub fn start_rival(&mut self) -> MachineId {
+        let force = self.random.chance(60);
+        self.start_compute(force, false)
+    }
+
+    pub fn start_compute(&mut self, force: bool, is_last: bool) -> MachineId {
         let compute = Compute {
             config: self.config.clone(),
             request: self.take_request(force),
@@ -262,8 +272,8 @@ impl World {
         machine
     }
 
-    fn start_client(&mut self, main: impl AsyncFnOnce(Random) + Send + 'static) -> MachineId {
-        let (machine, random) = (MachineId::add(), Random::new(self.random.bits()));
+    pub fn start_client(&mut self, main: impl AsyncFnOnce(Random) + Send + 'static) -> MachineId {
+        let (machine, random) = (MachineId::add(self.region), Random::new(self.random.bits()));
         kernel::spawn_on(machine, move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime
@@ -288,20 +298,23 @@ impl World {
     }
 }
 
-/// Whether the last compute has committed, each zone has two voters and one holder of each share, and each member has by itself all pages
-/// of its share and no others.
-fn is_whole(aim: ShareCount) -> bool {
+/// Whether the last compute has committed, and its volume is complete.
+pub fn is_whole(aim: ShareCount) -> bool {
+    let settled = ledger::with(|ledger| ledger.settled.clone());
+    settled.is_some_and(|(membership, end)| is_complete(&membership, end, aim))
+}
+
+/// Whether each zone has two voters and one holder of each share, and each member has by itself all pages of its share as of `end`, and no
+/// others.
+pub fn is_complete(membership: &Membership, end: Lsn, aim: ShareCount) -> bool {
     ledger::with(|ledger| {
-        let Some((membership, end)) = &ledger.settled else {
-            return false;
-        };
         let (voters, members) = (&membership.members, Vec::from_iter(membership.all_members()));
-        let is_complete = |member: &&SegmentMember| {
+        let has_pages = |member: &&SegmentMember| {
             let marks = ledger.segments.get(&member.segment);
             member.way == Way::Stays
                 && member.share.count() == aim
                 && marks
-                    .is_some_and(|marks| marks.pages_checked_at >= *end && marks.share == Some(member.share))
+                    .is_some_and(|marks| marks.pages_checked_at >= end && marks.share == Some(member.share))
         };
         let voters_in = |zone: &AzName| voters.iter().filter(|voter| voter.az == *zone).count();
         let nodes = BTreeSet::from_iter(members.iter().map(|member| &member.node));
@@ -309,6 +322,6 @@ fn is_whole(aim: ShareCount) -> bool {
         [members.len(), nodes.len()] == [shares::members(aim); 2]
             && holders.len() == ZONES * aim.get() as usize
             && members.iter().all(|member| voters_in(&member.az) == 2)
-            && members.iter().all(is_complete)
+            && members.iter().all(has_pages)
     })
 }

@@ -200,13 +200,16 @@ fn write_to(descriptor: c_int, bytes: &[u8]) -> Option<Errno<usize>> {
     if !is_simulated(descriptor) {
         return before_write(descriptor, None, bytes);
     }
-    let outcome = enter(|kernel, _| match kernel.object(descriptor) {
-        Object::Socket(socket) => kernel.send(socket, bytes),
+    let (outcome, is_socket) = enter(|kernel, _| match kernel.object(descriptor) {
+        Object::Socket(socket) => (kernel.send(socket, bytes), true),
         Object::Counter | Object::Epoll(_) => {
             kernel.notify(descriptor);
-            Ok(bytes.len())
+            (Ok(bytes.len()), false)
         }
     });
+    if is_socket && outcome.is_ok() {
+        super::machines::count_message();
+    }
     threads::preempt();
     Some(outcome)
 }
@@ -290,12 +293,16 @@ fn on_socket(
 /// # Safety
 /// As for recv(2).
 unsafe fn receive(descriptor: c_int, buffer: *mut u8, limit: usize, flags: c_int) -> Option<Errno<usize>> {
-    on_socket(descriptor, |kernel, socket| {
+    let outcome = on_socket(descriptor, |kernel, socket| {
         let bytes = kernel.receive(socket, limit, flags & libc::MSG_PEEK != 0)?;
         // SAFETY: there are at most `limit` bytes.
         unsafe { buffer.copy_from(bytes.as_ptr(), bytes.len()) };
         Ok(bytes.len())
-    })
+    });
+    if matches!(outcome, Some(Ok(1..))) {
+        super::machines::count_message();
+    }
+    outcome
 }
 
 fn address_of(address: &sockaddr_in) -> SocketAddrV4 {

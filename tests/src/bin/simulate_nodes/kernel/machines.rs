@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::clock::Clock;
 use super::disk::{Disk, Fsync};
+use super::network::Link;
 use super::threads::{self, Deadline, ThreadId};
 use super::{Kernel, enter};
 
@@ -13,11 +14,37 @@ const NETWORK: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 0);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct MachineId(pub(super) usize);
 
+/// A run with one volume has only the first.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Region {
+    #[default]
+    East,
+    West,
+}
+
+impl Region {
+    pub const BOTH: [Region; 2] = [Region::East, Region::West];
+
+    pub fn current() -> Region {
+        MachineId::current().region()
+    }
+
+    pub fn other(self) -> Region {
+        match self {
+            Region::East => Region::West,
+            Region::West => Region::East,
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Machine {
+    pub region: Region,
     pub clock: Clock,
     pub disk: Disk,
     pub is_paused: bool,
+    /// The number of messages to send or receive until it is paused.
+    pub messages_left: Option<usize>,
     pub is_off: bool,
     /// A thread that waits for this machine's next sync.
     pub sync_watcher: Option<ThreadId>,
@@ -53,9 +80,12 @@ impl Kernel {
 impl MachineId {
     pub(super) const FIRST: MachineId = MachineId(0);
 
-    pub fn add() -> MachineId {
+    pub fn add(region: Region) -> MachineId {
         enter(|kernel, _| {
-            kernel.machines.push(Machine::default());
+            kernel.machines.push(Machine {
+                region,
+                ..Machine::default()
+            });
             MachineId(kernel.machines.len() - 1)
         })
     }
@@ -70,6 +100,10 @@ impl MachineId {
 
     pub fn address(self) -> Ipv4Addr {
         Ipv4Addr::from_bits(NETWORK.to_bits() + self.0 as u32)
+    }
+
+    pub fn region(self) -> Region {
+        enter(|kernel, _| kernel.machines[self.0].region)
     }
 
     pub fn has_process(self) -> bool {
@@ -97,6 +131,15 @@ impl MachineId {
             kernel.machines[self.0].is_paused = is_paused;
             kernel.wake_all(self);
         });
+    }
+
+    /// Pauses the process when it has sent or received on its sockets this many times more.
+    pub fn pause_after(self, messages: usize) {
+        enter(|kernel, _| kernel.machines[self.0].messages_left = Some(messages));
+    }
+
+    pub fn is_paused(self) -> bool {
+        enter(|kernel, _| kernel.machines[self.0].is_paused)
     }
 
     pub fn break_connections(self) {
@@ -139,6 +182,23 @@ pub fn exit_process() -> ! {
 /// Separates these machines from all others, in place of an earlier partition.
 pub fn partition(cut_off: Vec<MachineId>, is_one_way: bool) {
     enter(|kernel, _| (kernel.network.cut_off, kernel.network.is_one_way) = (cut_off, is_one_way));
+}
+
+pub fn set_link(link: Link) {
+    enter(|kernel, _| kernel.network.link = link);
+}
+
+/// Counts a message that the caller has sent or received: see [`MachineId::pause_after`].
+pub(super) fn count_message() {
+    let is_paused = enter(|kernel, me| {
+        let machine = kernel.machine_of(me);
+        machine.is_paused |= machine.messages_left.take_if(|left| *left <= 1).is_some();
+        machine.messages_left = machine.messages_left.map(|left| left - 1);
+        machine.is_paused
+    });
+    if is_paused {
+        threads::yield_now();
+    }
 }
 
 /// Waits until a machine begins a sync, but no longer than `patience`.

@@ -36,7 +36,10 @@ use rustc_hash::FxHasher;
 use testkit::Random;
 
 pub use self::disk::{Fsync, TAG};
-pub use self::machines::{MachineId, disks_that_synced, exit_process, partition, spawn_on, wait_for_sync};
+pub use self::machines::{
+    MachineId, Region, disks_that_synced, exit_process, partition, set_link, spawn_on, wait_for_sync,
+};
+pub use self::network::Link;
 pub use self::sandbox::{end, isolate, mount_empty, resize};
 use self::threads::ThreadId;
 

@@ -49,8 +49,17 @@ struct Socket {
     retries: u32,
 }
 
+/// The way between the regions.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Link {
+    /// The time that it adds to each packet.
+    pub delay: Duration,
+    pub is_cut: bool,
+}
+
 #[derive(Default)]
 pub struct Network {
+    pub link: Link,
     sockets: Vec<Socket>,
     listeners: BTreeMap<(MachineId, u16), SocketId>,
     /// No packet passes from one of these machines to one that is not among them.
@@ -240,6 +249,10 @@ impl Kernel {
 
     fn send_packet(&mut self, id: SocketId, packet: Packet) {
         let mut arrival = self.now + self.random.up_to(self.weather.latency);
+        let socket = &self.network.sockets[id];
+        if self.is_far(socket.machine, socket.remote.0) {
+            arrival += self.network.link.delay;
+        }
         while self.random.chance(self.weather.loss) {
             arrival += FIRST_RETRY;
         }
@@ -250,10 +263,14 @@ impl Kernel {
         }
     }
 
+    fn is_far(&self, from: MachineId, to: MachineId) -> bool {
+        self.machines[from.0].region != self.machines[to.0].region
+    }
+
     fn can_pass(&self, from: MachineId, to: MachineId) -> bool {
         let [is_from_cut_off, is_to_cut_off] = [from, to].map(|end| self.network.cut_off.contains(&end));
         let is_parted = is_from_cut_off != is_to_cut_off && (is_from_cut_off || !self.network.is_one_way);
-        !is_parted && !self.machines[to.0].is_off
+        !(is_parted || self.machines[to.0].is_off || (self.network.link.is_cut && self.is_far(from, to)))
     }
 
     /// Delivers a socket's oldest packet, if it can pass.
