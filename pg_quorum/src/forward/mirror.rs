@@ -2,14 +2,13 @@
 //!
 //! The replica's session owns them. It sends all of them in each transaction, and the companion sets those that differ with the
 //! scope of that transaction. So the replica need not know what a rollback has undone on the writer, and a value with the scope
-//! of the session there must be from the user's own code.
+//! of the session there must be from the user's own code. The defaults travel once, so that RESET in a function has the same result.
 
 use std::ffi::{CStr, CString};
 
 use pgrx::pg_sys::Oid;
 
-use super::protocol::Setting;
-use crate::pg::forward::settings::{self, Author, Scope};
+use crate::pg::forward::settings::{self, Author, Setting};
 
 /// These travel even if they are from the server's configuration, because they change the meaning of statements. The order
 /// matters: setting the session's user resets the role, and both decide which other settings may be changed.
@@ -71,22 +70,28 @@ impl Mirror {
 
     /// Returns the current values.
     pub fn read(&mut self) -> Vec<Setting> {
-        let of_session = settings::of_session();
-        for (name, _) in &of_session {
+        self.update();
+        self.names
+            .iter()
+            .filter_map(|name| settings::current(name))
+            .collect()
+    }
+
+    /// Returns the values to which RESET returns.
+    pub fn read_defaults(&mut self) -> Vec<Setting> {
+        self.update();
+        self.names
+            .iter()
+            .filter_map(|name| settings::default(name))
+            .collect()
+    }
+
+    fn update(&mut self) {
+        for name in settings::names_of_session() {
             if travels(name.to_bytes()) {
-                self.include(name);
+                self.include(&name);
             }
         }
-        let read = |name: &CString| {
-            let found = of_session.iter().find(|(known, _)| known == name);
-            Some(Setting {
-                name: name.clone(),
-                value: settings::get(name)?,
-                author: found.map_or(SERVER, |(_, author)| *author),
-                scope: Scope::Transaction,
-            })
-        };
-        self.names.iter().filter_map(read).collect()
     }
 
     pub fn include(&mut self, name: &CStr) {

@@ -9,29 +9,24 @@ use std::ffi::{CStr, CString};
 use pgrx::pg_sys::Oid;
 use types::Lsn;
 
-use crate::pg::forward::settings::{Author, Scope};
+use crate::pg::forward::settings::{Author, Scope, Setting};
 
 /// The name in a call.
 pub const CALL: &CStr = c"pg_quorum.companion";
 /// The answer to [`Call::Open`]: the UUID of the writer's volume.
 pub const VOLUME: &CStr = c"pg_quorum.companion_volume";
-/// The settings that a statement or a commit has changed. It is not sent if there are none.
+/// The settings that a statement or a commit has changed. It is not sent if there are none. After [`Call::Open`], it
+/// has those of the companion's login.
 pub const CHANGES: &CStr = c"pg_quorum.companion_changes";
 /// The [`Outcome`] of each transaction.
 pub const OUTCOME: &CStr = c"pg_quorum.companion_outcome";
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Setting {
-    pub name: CString,
-    pub value: CString,
-    pub author: Author,
-    pub scope: Scope,
-}
 
 #[derive(PartialEq, Eq, Debug)]
 pub enum Call {
     /// Makes the session a companion, if it has this role and database.
     Open { role: Oid, database: Oid },
+    /// Sets the values to which RESET returns.
+    Defaults(Vec<Setting>),
     /// Sets these values until the end of the transaction.
     Apply(Vec<Setting>),
     /// Asks for the settings that have changed since the last call.
@@ -43,6 +38,7 @@ impl Call {
         let value = match self {
             Call::Open { role, database } => format!("open {} {}", role.to_u32(), database.to_u32()),
             Call::Apply(settings) => format!("apply{}", encode(settings)),
+            Call::Defaults(settings) => format!("defaults{}", encode(settings)),
             Call::Report => "report".to_owned(),
         };
         CString::new(format!("SET {} = '{value}'", CALL.to_string_lossy())).expect("zero bytes are escaped")
@@ -59,6 +55,7 @@ impl Call {
                 })
             }
             "apply" => words.map(decode).collect::<Option<_>>().map(Call::Apply),
+            "defaults" => words.map(decode).collect::<Option<_>>().map(Call::Defaults),
             "report" => Some(Call::Report),
             _ => None,
         }
@@ -83,10 +80,10 @@ pub fn encode(settings: &[Setting]) -> String {
         words.push(':');
         escape(&setting.value, &mut words);
         words.push_str(if setting.author.is_superuser { ":s" } else { ":u" });
-        words.push_str(if setting.scope == Scope::Session {
-            ":s:"
-        } else {
-            ":t:"
+        words.push_str(match setting.scope {
+            Scope::Default => ":d:",
+            Scope::Session => ":s:",
+            Scope::Transaction => ":t:",
         });
         words.push_str(&setting.author.role.to_u32().to_string());
     }
@@ -107,10 +104,10 @@ fn decode(word: &str) -> Option<Setting> {
     let mut fields = word.split(':');
     let (name, value) = (unescape(fields.next()?)?, unescape(fields.next()?)?);
     let is_superuser = fields.next()? == "s";
-    let scope = if fields.next()? == "s" {
-        Scope::Session
-    } else {
-        Scope::Transaction
+    let scope = match fields.next()? {
+        "d" => Scope::Default,
+        "s" => Scope::Session,
+        _ => Scope::Transaction,
     };
     let role = fields.next()?.parse::<u32>().ok()?.into();
     Some(Setting {

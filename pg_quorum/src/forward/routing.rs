@@ -7,7 +7,7 @@ use std::ffi::{CStr, CString};
 
 use pgrx::PgSqlErrorCode;
 
-use super::{replay, upstream};
+use super::{replay, statement, upstream};
 use crate::pg::forward::backend::{self, Subtransaction};
 use crate::pg::forward::commands::ModeChange;
 use crate::pg::forward::plans::{self, Need};
@@ -61,6 +61,7 @@ pub fn note_local_read() {
 /// Fixes the transaction's modes, before a statement can change their defaults.
 pub fn begin_statement() {
     MODES.set(Some(modes()));
+    statement::note_string_syntax();
 }
 
 fn modes() -> Modes {

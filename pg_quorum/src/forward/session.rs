@@ -10,16 +10,18 @@ use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use super::companion::{Companion, Failure, Wait};
 use super::mirror::{self, Mirror};
-use super::protocol::{self, Call, Outcome, Setting};
+use super::protocol::{self, Call, Outcome};
 use super::statement::Statement;
 use super::{replay, routing};
 use crate::pg::forward::backend;
 use crate::pg::forward::commands::ModeChange;
 use crate::pg::forward::remote_report::RemoteReport;
-use crate::pg::forward::settings::{self, Scope};
+use crate::pg::forward::settings::{self, Scope, Setting};
 use crate::pg::forward::values::Rows;
 use crate::pg::report;
 use crate::pg::session::interrupts;
+
+const READ_ONLY: &CStr = c"transaction_read_only";
 
 struct Session {
     companion: Companion,
@@ -43,6 +45,7 @@ thread_local! {
     static SESSION: RefCell<Option<Session>> = const { RefCell::new(None) };
     /// Why the companion was lost, at a time when no error could be raised.
     static LOSS: RefCell<Option<String>> = const { RefCell::new(None) };
+    static EXECUTED: Cell<u64> = const { Cell::new(0) };
     static HOLDS_INTERRUPTS: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -88,7 +91,12 @@ fn error_or_end(failure: Failure) -> RemoteReport {
     }
 }
 
-pub fn has_companion() -> bool {
+/// Returns the number of statements that this session has forwarded.
+pub fn executed() -> u64 {
+    EXECUTED.get()
+}
+
+fn has_companion() -> bool {
     with_session(|_| ()).is_some()
 }
 
@@ -110,9 +118,20 @@ pub fn execute(statement: &Statement, rows: &mut Rows) -> Result<u64, RemoteRepo
     if rows.has_records() {
         routing::refuse("result columns of type record");
     }
+    if !rows.is_binary() && !backend::has_exact_text() {
+        routing::refuse(
+            "columns without a binary form, unless DateStyle is ISO and extra_float_digits is positive",
+        );
+    }
+    if statement.may_be_misread() {
+        routing::refuse(
+            "a backslash in a statement that may be older than a change of standard_conforming_strings",
+        );
+    }
     check_companion();
+    EXECUTED.set(EXECUTED.get() + 1);
     if !has_companion() {
-        SESSION.set(Some(Session::new(Companion::open()?)));
+        SESSION.set(Some(Session::open()?));
         backend::at_exit(close);
     }
     routing::set_moved();
@@ -143,7 +162,7 @@ pub fn limit_lock_waits() {
 
 /// Applies a setting that the user's code has changed on the writer.
 fn apply(change: &Setting) {
-    if change.name.as_c_str() == c"transaction_read_only" {
+    if change.name.as_c_str() == READ_ONLY {
         routing::change_modes(ModeChange {
             is_read_only: Some(change.value.as_c_str() == c"on"),
             is_serializable: None,
@@ -298,9 +317,9 @@ pub fn roll_back_savepoint() {
 }
 
 impl Session {
-    fn new(companion: Companion) -> Session {
-        Session {
-            companion,
+    fn open() -> Result<Session, RemoteReport> {
+        let mut session = Session {
+            companion: Companion::open()?,
             mirror: Mirror::new(),
             is_in_transaction: false,
             savepoints: Vec::new(),
@@ -308,13 +327,27 @@ impl Session {
             released: None,
             sent_settings: None,
             seen_changes: String::new(),
-        }
+        };
+        // The role may have got settings since this session's login. They are now mirrored, and so replaced.
+        session.take_changes();
+        let defaults = Call::Defaults(session.mirror.read_defaults()).to_sql();
+        session
+            .companion
+            .run(&[defaults], Wait::Statement)
+            .map_err(error_or_end)?;
+        Ok(session)
     }
 
     /// Returns the commands that give the companion this session's transaction, savepoints and settings. The caller must send them.
     fn catch_up(&mut self) -> Vec<CString> {
         let modes = routing::modes_as_settings();
         let mut settings = self.mirror.read();
+        for setting in settings
+            .iter_mut()
+            .filter(|setting| settings::has_default(&setting.name))
+        {
+            setting.scope = Scope::Default;
+        }
         let mut commands = Vec::new();
         if !std::mem::replace(&mut self.is_in_transaction, true) {
             let isolation = modes[0].1.to_string_lossy();
@@ -356,6 +389,12 @@ impl Session {
         }
         self.sent_settings = None;
         let changes = protocol::parse_changes(&answer).expect("the writer's answer is well-formed");
+        for change in changes
+            .iter()
+            .filter(|change| change.name.as_c_str() != READ_ONLY)
+        {
+            self.mirror.include(&change.name);
+        }
         self.seen_changes = answer;
         changes
     }

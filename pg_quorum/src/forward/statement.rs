@@ -1,9 +1,22 @@
 //! The text of one statement, cut out of the client's message.
 
+use std::cell::Cell;
 use std::ffi::{CStr, CString, c_int};
 
 use crate::pg::forward::backend;
 use crate::pg::forward::libpq::Parameter;
+
+thread_local! {
+    /// Whether statements have run with `standard_conforming_strings` off, and with it on.
+    static STRING_SYNTAXES: Cell<[bool; 2]> = const { Cell::new([false; 2]) };
+}
+
+/// Notes the syntax of strings. Called before each of the client's statements.
+pub(super) fn note_string_syntax() {
+    let mut seen = STRING_SYNTAXES.get();
+    seen[usize::from(backend::has_standard_strings())] = true;
+    STRING_SYNTAXES.set(seen);
+}
 
 pub struct Statement {
     pub text: CString,
@@ -27,6 +40,14 @@ impl Statement {
             parameters,
             offset: prepared.is_none().then(|| backend::character_count(before)),
         }
+    }
+
+    /// Whether the writer may read a string otherwise than this server has. It reads the text now, but this server has read it
+    /// when it was prepared, or before the earlier statements of the same message ran.
+    pub fn may_be_misread(&self) -> bool {
+        STRING_SYNTAXES.get() == [true; 2]
+            && (self.offset != Some(0) || backend::runs_named_statement())
+            && self.text.to_bytes().contains(&b'\\')
     }
 
     /// Converts a position in this statement to one in the client's message. Zero means none.

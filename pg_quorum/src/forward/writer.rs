@@ -3,18 +3,19 @@
 //! Any client may make its session a companion. That gives it no rights: it only gains the refusals, and takes one of the places.
 
 use std::cell::{Cell, RefCell};
-use std::ffi::CStr;
+use std::collections::BTreeSet;
+use std::ffi::{CStr, CString};
 use std::sync::atomic::Ordering;
 
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::Oid;
 
-use super::mirror::Mirror;
-use super::protocol::{self, Call, Outcome, Setting};
+use super::mirror::{self, Mirror};
+use super::protocol::{self, Call, Outcome};
 use super::routing;
 use crate::pg::forward::backend;
 use crate::pg::forward::commands::Command;
-use crate::pg::forward::settings::{self, Scope};
+use crate::pg::forward::settings::{self, Scope, Setting};
 use crate::pg::report;
 use crate::settings::forwarding;
 use crate::shared;
@@ -25,6 +26,8 @@ thread_local! {
     static MIRROR: RefCell<Mirror> = RefCell::new(Mirror::new());
     /// The settings as the replica knows them, from the transaction's first [`Call::Apply`] on.
     static KNOWN: RefCell<Option<Vec<Setting>>> = const { RefCell::new(None) };
+    /// The names of the settings that this transaction has reported with the scope of the session.
+    static WAS_SET: RefCell<BTreeSet<CString>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 pub fn is_companion() -> bool {
@@ -43,6 +46,7 @@ pub fn handle(value: &str) {
             open(role, database)
         }
         Some(Call::Apply(settings)) if is_companion() => apply(&settings),
+        Some(Call::Defaults(settings)) if is_companion() => set_defaults(&settings),
         Some(Call::Report) if is_companion() => report_changes(),
         _ => report::error(
             PgSqlErrorCode::ERRCODE_CANT_CHANGE_RUNTIME_PARAM,
@@ -82,19 +86,49 @@ fn open(role: Oid, database: Oid) {
     });
     IS_COMPANION.set(true);
     // The replica's session may be busy with reads. If it ends, a statement that waits for a lock must end too.
-    settings::set_session_default(c"idle_session_timeout", c"0");
-    settings::set_session_default(c"client_connection_check_interval", c"1s");
+    for (name, value) in [
+        (c"idle_session_timeout", c"0"),
+        (c"client_connection_check_interval", c"1s"),
+    ] {
+        settings::set(name, value, mirror::SERVER, Scope::Default);
+    }
     answer(protocol::VOLUME, &format!(" {}", state.volume.get()));
+    answer(
+        protocol::CHANGES,
+        &protocol::encode(&MIRROR.with_borrow_mut(Mirror::read)),
+    );
+}
+
+fn set_defaults(wanted: &[Setting]) {
+    wanted
+        .iter()
+        .for_each(|setting| set_if_different(setting, Scope::Default));
 }
 
 fn apply(wanted: &[Setting]) {
     for setting in wanted {
-        if settings::get(&setting.name).as_ref() != Some(&setting.value) {
-            let author = settings::within_own_rights(setting.author);
-            settings::set(&setting.name, &setting.value, author, Scope::Transaction);
+        if setting.scope == Scope::Default && !settings::has_default(&setting.name) && differs(setting) {
+            settings::reset_in_transaction(&setting.name);
         }
+        set_if_different(setting, Scope::Transaction);
     }
     KNOWN.set(Some(read_settings()));
+}
+
+fn differs(setting: &Setting) -> bool {
+    settings::get(&setting.name).as_ref() != Some(&setting.value)
+}
+
+fn set_if_different(setting: &Setting, scope: Scope) {
+    if !differs(setting) {
+        return;
+    }
+    let author = settings::within_own_rights(setting.author);
+    // An administrator's default that the user could not change stays the writer's.
+    let is_fixed = setting.scope == Scope::Default && author.is_superuser != setting.author.is_superuser;
+    if !(is_fixed && settings::is_for_superusers(&setting.name)) {
+        settings::set(&setting.name, &setting.value, author, scope);
+    }
 }
 
 fn read_settings() -> Vec<Setting> {
@@ -109,24 +143,21 @@ pub fn report_changes() {
     let Some(known) = KNOWN.take() else {
         return;
     };
-    if settings::scope_of_change(c"client_encoding").is_some() {
+    if settings::is_changed(c"client_encoding") {
         routing::refuse("a change of client_encoding by a function");
     }
     let now = read_settings();
-    let is_known = |setting: &Setting| {
-        known
-            .iter()
-            .any(|old| old.name == setting.name && old.value == setting.value)
-    };
-    let changed = now.iter().filter(|setting| !is_known(setting));
-    let changes: Vec<_> = changed
-        .filter_map(|setting| {
-            Some(Setting {
-                scope: settings::scope_of_change(&setting.name)?,
-                ..setting.clone()
-            })
-        })
-        .collect();
+    let is_new = |setting: &&Setting| !known.contains(setting) && settings::is_changed(&setting.name);
+    let changes: Vec<_> = now.iter().filter(is_new).cloned().collect();
+    for change in &changes {
+        // The replica would get only the second value.
+        if settings::is_masked(&change.name) && !WAS_SET.with_borrow(|names| names.contains(&change.name)) {
+            routing::refuse("SET and SET LOCAL of the same parameter in one statement");
+        }
+        if change.scope == Scope::Session {
+            WAS_SET.with_borrow_mut(|names| names.insert(change.name.clone()));
+        }
+    }
     if !changes.is_empty() {
         answer(protocol::CHANGES, &protocol::encode(&changes));
     }
@@ -136,6 +167,7 @@ pub fn report_changes() {
 /// Tells the replica how the transaction has ended. A commit is durable by now.
 pub fn report_outcome(is_committed: bool) {
     KNOWN.set(None);
+    WAS_SET.take();
     let commit_end = backend::commit_end().filter(|_| is_committed);
     let durable_end = shared::state().vdl();
     let outcome = Outcome {

@@ -1,6 +1,7 @@
 //! Decides where a query runs when its execution starts. A cached plan may run here once, and on the writer the next time.
 
 use std::ffi::{c_char, c_int, c_void};
+use std::ptr::null_mut;
 use std::sync::OnceLock;
 
 use pgrx::pg_guard;
@@ -8,7 +9,8 @@ use pgrx::pg_sys::{self, ObjectAccessType, Oid};
 
 use super::scan;
 use crate::forward::{routing, session, writer};
-use crate::pg::forward::plans::{self, Origin};
+use crate::pg::forward::backend;
+use crate::pg::forward::plans::{self, Findings, Need, Origin};
 
 static NEXT_PLANNER: OnceLock<pg_sys::planner_hook_type> = OnceLock::new();
 static NEXT_START: OnceLock<pg_sys::ExecutorStart_hook_type> = OnceLock::new();
@@ -42,17 +44,49 @@ unsafe extern "C-unwind" fn planner(
     let next = NEXT_PLANNER.get().copied().flatten().unwrap_or(standard_planner);
     // SAFETY: the arguments that this hook was called with.
     unsafe {
-        let mark = if routing::may_forward() {
-            plans::mark_for(query)
-        } else {
-            0
-        };
-        let plan = next(query, text, options, parameters);
-        if mark != 0 {
-            plans::add_mark(plan, mark);
+        if !routing::may_forward() {
+            return next(query, text, options, parameters);
         }
+        let mut found = None;
+        let mut plan = before_planning(query, text, &raw mut found);
+        if plan.is_null() {
+            plan = next(query, text, options, parameters);
+        }
+        after_planning(plan, &raw const found);
         plan
     }
+}
+
+/// Searches the query before the planner changes it. Returns null, or a plan to use instead of the planner's.
+///
+/// # Safety
+/// The first arguments must be the planner's, and `found` must point to a live value.
+#[pg_guard]
+unsafe extern "C-unwind" fn before_planning(
+    query: *mut pg_sys::Query,
+    text: *const c_char,
+    found: *mut Option<Findings>,
+) -> *mut pg_sys::PlannedStmt {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        // Here, the function would not see the transaction's writes, and might fail for that reason.
+        let must_not_plan = (*found).insert(plans::search(query)).has_stable_function
+            && routing::runs_on_writer(Need::None)
+            && (plans::is_clients_text(text) || plans::is_executed_text(text));
+        if must_not_plan {
+            plans::placeholder(query)
+        } else {
+            null_mut()
+        }
+    }
+}
+
+/// # Safety
+/// `plan` must be the planner's result, and `found` must point to a live value.
+#[pg_guard]
+unsafe extern "C-unwind" fn after_planning(plan: *mut pg_sys::PlannedStmt, found: *const Option<Findings>) {
+    // SAFETY: guaranteed by the caller.
+    unsafe { (*found).into_iter().for_each(|found| plans::mark(plan, found)) }
 }
 
 unsafe extern "C-unwind" fn executor_start(query: *mut pg_sys::QueryDesc, flags: c_int) {
@@ -80,6 +114,12 @@ unsafe extern "C-unwind" fn executor_start(query: *mut pg_sys::QueryDesc, flags:
 unsafe extern "C-unwind" fn route(query: *mut pg_sys::QueryDesc) {
     // SAFETY: guaranteed by the caller.
     let (origin, need) = unsafe { plans::examine(query) };
+    // SAFETY: guaranteed by the caller.
+    if unsafe { plans::is_placeholder((*query).plannedstmt) }
+        && (origin == Origin::Function || !routing::runs_on_writer(need))
+    {
+        routing::refuse("a change of the transaction's modes between the Bind and the Execute of a query");
+    }
     if origin == Origin::Function {
         // With forwarding on, the statement that calls the function has been routed, or is only being planned.
         if !routing::is_on() {
@@ -129,11 +169,13 @@ unsafe extern "C-unwind" fn check_access(access: ObjectAccessType::Type, class: 
         if access == ObjectAccessType::OAT_POST_CREATE && class == pg_sys::RelationRelationId {
             routing::refuse("the creation of tables");
         }
-    } else if access == ObjectAccessType::OAT_FUNCTION_EXECUTE
-        && plans::is_advisory_lock_function(object)
-        && routing::is_on()
-    {
+    } else if access == ObjectAccessType::OAT_FUNCTION_EXECUTE && routing::is_on() {
         // A lock on this replica would not exclude the sessions that take it on the writer.
-        routing::refuse("advisory locks in a query that runs on the replica");
+        if plans::is_advisory_lock_function(object) {
+            routing::refuse("advisory locks in a query that runs on the replica");
+        }
+        if backend::is_outside_statement() && routing::runs_on_writer(Need::None) {
+            routing::refuse("fast-path function calls in a transaction that runs on the writer");
+        }
     }
 }

@@ -12,10 +12,9 @@ use pgrx::pg_sys::{self, CmdType, CustomScanState, NodeTag, PlannedStmt, TupleTa
 use super::error_of;
 use crate::forward::statement::Statement;
 use crate::forward::{routing, session};
-use crate::pg::forward::plans::{Need, new_node};
+use crate::pg::forward::plans::{self, Need, new_node};
 use crate::pg::forward::remote_report;
 use crate::pg::forward::values::{self, Rows};
-use crate::pg::session::nodes::list_cells;
 
 const NAME: &CStr = c"pg_quorum forwarding";
 
@@ -24,6 +23,8 @@ struct Plan {
     scan: pg_sys::CustomScan,
     /// Whether producing a row has an effect, such as a lock.
     has_effects: bool,
+    /// The number of statements that the session had forwarded when this one started.
+    executed: u64,
 }
 
 #[repr(C)]
@@ -73,22 +74,9 @@ pub unsafe fn plan(original: *mut PlannedStmt, need: Need) -> *mut PlannedStmt {
     unsafe {
         let plan = new_node::<Plan>(NodeTag::T_CustomScan);
         (*plan).has_effects = need != Need::None;
+        (*plan).executed = session::executed();
         (*plan).scan.methods = METHODS.with(|methods| &raw const methods.plan);
-        let targets = &raw mut (*plan).scan.scan.plan.targetlist;
-        for entry in list_cells((*(*original).planTree).targetlist) {
-            let entry = &*entry.cast::<pg_sys::TargetEntry>();
-            if !entry.resjunk {
-                let column = entry.expr.cast();
-                let null = pg_sys::makeNullConst(
-                    pg_sys::exprType(column),
-                    pg_sys::exprTypmod(column),
-                    pg_sys::exprCollation(column),
-                );
-                let number = (*targets).as_ref().map_or(0, |list| list.length) + 1;
-                let target = pg_sys::makeTargetEntry(null.cast(), number as i16, entry.resname, false);
-                *targets = pg_sys::lappend(*targets, target.cast());
-            }
-        }
+        (*plan).scan.scan.plan.targetlist = plans::null_columns((*(*original).planTree).targetlist);
         let statement = new_node::<PlannedStmt>(NodeTag::T_PlannedStmt);
         (*statement).planTree = plan.cast();
         (*statement).commandType = (*original).commandType;
@@ -140,6 +128,10 @@ unsafe extern "C-unwind" fn run(state: *mut State) -> *mut pg_sys::ErrorData {
     unsafe {
         let node = &(*state).scan.ss.ps;
         let (executor, has_effects) = (node.state, (*node.plan.cast::<Plan>()).has_effects);
+        if (*node.plan.cast::<Plan>()).executed != session::executed() {
+            // The query must not see what has been written since its Bind.
+            routing::refuse("other statements between the Bind and the first Execute of a query");
+        }
         let plan = &*(*executor).es_plannedstmt;
         let parameters = values::parameters((*executor).es_param_list_info);
         let statement = Statement::new(

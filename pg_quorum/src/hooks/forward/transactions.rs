@@ -8,7 +8,7 @@ use pgrx::pg_sys::{self, ResourceReleasePhase, SubTransactionId, SubXactEvent, X
 
 use super::error_of;
 use crate::forward::{replay, routing, session, writer};
-use crate::pg::forward::remote_report;
+use crate::pg::forward::{plans, remote_report};
 
 /// Registers the callbacks. Called in `_PG_init` before all others are registered, because they run in reverse order. So no other
 /// callback of this library can fail after the writer's commit, and the companion reports a commit after its wait for the quorum.
@@ -53,6 +53,7 @@ unsafe extern "C-unwind" fn on_replica(event: XactEvent::Type) -> *mut pg_sys::E
             pg_sys::RegisterResourceReleaseCallback(Some(after_release), null_mut())
         });
     }
+    plans::invalidate_placeholders();
     match event {
         XactEvent::XACT_EVENT_PRE_COMMIT => return error_of(session::commit()),
         XactEvent::XACT_EVENT_COMMIT => session::after_commit(),

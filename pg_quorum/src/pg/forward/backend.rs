@@ -8,7 +8,7 @@ use pgrx::PgTryBuilder;
 use pgrx::pg_sys::{self, Oid};
 use types::Lsn;
 
-use crate::pg::version;
+use crate::pg::{config, version};
 
 /// Whether this process serves an ordinary client.
 pub fn has_client() -> bool {
@@ -48,6 +48,29 @@ pub fn database_encoding() -> &'static CStr {
 pub fn character_count(text: &[u8]) -> c_int {
     // SAFETY: the callee reads at most this many bytes.
     unsafe { pg_sys::pg_mbstrlen_with_len(text.as_ptr().cast(), text.len() as c_int) }
+}
+
+/// Whether dates and floating-point numbers are printed so that they are read back unchanged.
+pub fn has_exact_text() -> bool {
+    let digits = config::get_number("extra_float_digits");
+    digits > 0 && config::get("DateStyle").starts_with("ISO")
+}
+
+pub fn has_standard_strings() -> bool {
+    // SAFETY: a plain setting.
+    unsafe { pg_sys::standard_conforming_strings }
+}
+
+/// Whether the active portal is that of a named prepared statement of the extended protocol.
+pub fn runs_named_statement() -> bool {
+    // SAFETY: the active portal is null or live.
+    unsafe { pg_sys::ActivePortal.as_ref() }.is_some_and(|portal| !portal.prepStmtName.is_null())
+}
+
+/// Whether the client's message has no statement, as with a fast-path function call.
+pub fn is_outside_statement() -> bool {
+    // SAFETY: a plain variable of this process.
+    unsafe { pg_sys::debug_query_string.is_null() }
 }
 
 pub fn max_connections() -> u32 {

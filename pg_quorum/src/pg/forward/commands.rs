@@ -151,7 +151,7 @@ fn classify_explain(statement: &pg_sys::ExplainStmt) -> Command {
         let executes =
             options.any(|option| is_named((*option).defname, c"analyze") && pg_sys::defGetBoolean(option));
         Command::Explain(if executes {
-            plans::need_of(query)
+            plans::search(query).need
         } else {
             Need::None
         })

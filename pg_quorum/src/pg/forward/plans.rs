@@ -3,7 +3,7 @@
 //! Only a `Query` can be searched for functions, but a cached plan is executed without it. So the plan carries the result as a
 //! `PlanInvalItem` of a cache that does not exist. That survives `copyObject`, and matches no invalidation.
 
-use std::ffi::{CStr, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -26,6 +26,11 @@ pub enum Need {
 const CALLS_FUNCTION: c_int = -7101;
 const WRITES: c_int = -7102;
 const COMES_FROM_RULE: c_int = -7103;
+const IS_PLACEHOLDER: c_int = -7104;
+
+/// Placeholders depend on a function with this hash value. Another function that has it only loses its cached plans.
+const PLACEHOLDER_HASH: u32 = 0x7104_7104;
+const FUNCTION_CACHE: c_int = pg_sys::SysCacheIdentifier::PROCOID as c_int;
 
 /// The beginnings of the names of the built-in volatile functions that need the writer. Apart from these, a built-in function
 /// only concerns the server that runs it, or refuses to run on a standby.
@@ -48,6 +53,7 @@ const WRITERS_FUNCTIONS: [&str; 15] = [
 ];
 
 static ARE_MARKED: AtomicBool = AtomicBool::new(false);
+static HAS_PLACEHOLDERS: AtomicBool = AtomicBool::new(false);
 
 /// Defines the setting that turns forwarding on. From the first time that it is on, all plans of the process are marked.
 pub fn define_switch(
@@ -112,66 +118,201 @@ unsafe extern "C-unwind" fn needs_writer(function: Oid, _context: *mut c_void) -
     }
 }
 
-/// Raises the `Need` at `context`. Returns true to end the walk.
+#[pg_guard]
+unsafe extern "C-unwind" fn is_users_stable_function(function: Oid, _context: *mut c_void) -> bool {
+    // SAFETY: a catalog lookup in a transaction.
+    function.to_u32() >= pg_sys::FirstNormalObjectId
+        && unsafe { pg_sys::func_volatile(function) } as u8 == b's'
+}
+
+/// The result of a search through a query.
+#[derive(Clone, Copy)]
+pub struct Findings {
+    pub need: Need,
+    /// The planner may call such a function for an estimate.
+    pub has_stable_function: bool,
+    is_from_rule: bool,
+}
+
+/// Adds to the `Findings` at `context`.
 #[pg_guard]
 unsafe extern "C-unwind" fn visit(node: *mut Node, context: *mut c_void) -> bool {
     if node.is_null() {
         return false;
     }
-    // SAFETY: a node is of the type that its tag names, and the context is that of `need_of`.
+    let found = context.cast::<Findings>();
+    // SAFETY: a node is of the type that its tag names, and the context is that of `search`.
     unsafe {
         if (*node).type_ == NodeTag::T_Query {
             let query = node.cast::<Query>();
             if (*query).commandType != CmdType::CMD_SELECT || !(*query).rowMarks.is_null() {
-                *context.cast() = Need::Write;
-                return true;
+                (*found).need = Need::Write;
             }
             return pg_sys::query_tree_walker(query, Some(visit), context, 0);
         }
-        if pg_sys::check_functions_in_node(node, Some(needs_writer), null_mut()) {
-            *context.cast() = Need::Function;
+        if (*found).need == Need::None
+            && pg_sys::check_functions_in_node(node, Some(needs_writer), null_mut())
+        {
+            (*found).need = Need::Function;
         }
+        (*found).has_stable_function |=
+            pg_sys::check_functions_in_node(node, Some(is_users_stable_function), null_mut());
         pg_sys::expression_tree_walker(node, Some(visit), context)
     }
 }
 
 /// # Safety
-/// `query` must be analyzed, and not be a utility command.
-pub unsafe fn need_of(query: *mut Query) -> Need {
-    let mut need = Need::None;
+/// `query` must be analyzed but not planned, and not be a utility command.
+pub unsafe fn search(query: *mut Query) -> Findings {
     // SAFETY: guaranteed by the caller.
-    unsafe { visit(query.cast(), (&raw mut need).cast()) };
-    need
+    unsafe {
+        let mut found = Findings {
+            need: Need::None,
+            has_stable_function: false,
+            is_from_rule: (*query).querySource != pg_sys::QuerySource::QSRC_ORIGINAL,
+        };
+        visit(query.cast(), (&raw mut found).cast());
+        found
+    }
 }
 
-/// Returns the mark for the plan of this query, or zero. It must be called before the planner changes the query.
+/// Keeps the findings in the plan.
+///
+/// # Safety
+/// `plan` must be in the current memory context.
+pub unsafe fn mark(plan: *mut PlannedStmt, found: Findings) {
+    let cache = match found.need {
+        _ if found.is_from_rule => COMES_FROM_RULE,
+        Need::None => return,
+        Need::Function => CALLS_FUNCTION,
+        Need::Write => WRITES,
+    };
+    // SAFETY: guaranteed by the caller.
+    unsafe { add_item(plan, cache, 0) }
+}
+
+/// # Safety
+/// As for [`mark`].
+unsafe fn add_item(plan: *mut PlannedStmt, cache: c_int, hash: u32) {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let item = new_node::<pg_sys::PlanInvalItem>(NodeTag::T_PlanInvalItem);
+        ((*item).cacheId, (*item).hashValue) = (cache, hash);
+        (*plan).invalItems = pg_sys::lappend((*plan).invalItems, item.cast());
+    }
+}
+
+/// Returns a target list of nulls, with the names, types and origins of the result columns in `targets`.
+///
+/// # Safety
+/// `targets` must be a target list.
+pub unsafe fn null_columns(targets: *mut pg_sys::List) -> *mut pg_sys::List {
+    let mut nulls = null_mut();
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let entries = list_cells(targets).map(|entry| entry.cast::<pg_sys::TargetEntry>());
+        for (number, entry) in (1..).zip(entries.filter(|entry| !(**entry).resjunk)) {
+            let (column, copy) = ((*entry).expr.cast(), pg_sys::flatCopyTargetEntry(entry));
+            let null = pg_sys::makeNullConst(
+                pg_sys::exprType(column),
+                pg_sys::exprTypmod(column),
+                pg_sys::exprCollation(column),
+            );
+            ((*copy).expr, (*copy).resno) = (null.cast(), number);
+            nulls = pg_sys::lappend(nulls, copy.cast());
+        }
+    }
+    nulls
+}
+
+/// Returns a plan that only describes the query's result, without planning it. It cannot run here, and stays in the plan cache
+/// only until [`invalidate_placeholders`].
 ///
 /// # Safety
 /// `query` must be the planner's argument.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn mark_for(query: *mut Query) -> c_int {
+pub unsafe fn placeholder(query: *mut Query) -> *mut PlannedStmt {
+    HAS_PLACEHOLDERS.store(true, Ordering::Relaxed);
     // SAFETY: guaranteed by the caller.
     unsafe {
-        if (*query).querySource != pg_sys::QuerySource::QSRC_ORIGINAL {
-            return COMES_FROM_RULE;
-        }
-        match need_of(query) {
-            Need::None => 0,
-            Need::Function => CALLS_FUNCTION,
-            Need::Write => WRITES,
-        }
+        let query = &*query;
+        let is_select = query.commandType == CmdType::CMD_SELECT;
+        let result = new_node::<pg_sys::Result>(NodeTag::T_Result);
+        (*result).plan.targetlist = null_columns(if is_select {
+            query.targetList
+        } else {
+            query.returningList
+        });
+        let plan = new_node::<PlannedStmt>(NodeTag::T_PlannedStmt);
+        (*plan).planTree = result.cast();
+        (*plan).commandType = query.commandType;
+        (*plan).queryId = query.queryId;
+        (*plan).hasReturning = !query.returningList.is_null();
+        (*plan).hasModifyingCTE = query.hasModifyingCTE;
+        (*plan).canSetTag = query.canSetTag;
+        (*plan).stmt_location = query.stmt_location;
+        (*plan).stmt_len = query.stmt_len;
+        add_item(plan, FUNCTION_CACHE, PLACEHOLDER_HASH);
+        add_item(plan, IS_PLACEHOLDER, 0);
+        plan
+    }
+}
+
+/// Called at the end of a transaction.
+pub fn invalidate_placeholders() {
+    if HAS_PLACEHOLDERS.swap(false, Ordering::Relaxed) {
+        // SAFETY: the callbacks only flag entries of their caches, as for a function that has changed.
+        unsafe { pg_sys::CallSyscacheCallbacks(FUNCTION_CACHE, PLACEHOLDER_HASH) }
     }
 }
 
 /// # Safety
-/// `plan` must be the planner's result, in the current memory context.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn add_mark(plan: *mut PlannedStmt, mark: c_int) {
+/// `plan` must be live.
+pub unsafe fn is_placeholder(plan: *mut PlannedStmt) -> bool {
+    // SAFETY: guaranteed by the caller.
+    unsafe { has_mark(plan, IS_PLACEHOLDER) }
+}
+
+/// # Safety
+/// `plan` must be live.
+unsafe fn has_mark(plan: *mut PlannedStmt, cache: c_int) -> bool {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let item = new_node::<pg_sys::PlanInvalItem>(NodeTag::T_PlanInvalItem);
-        (*item).cacheId = mark;
-        (*plan).invalItems = pg_sys::lappend((*plan).invalItems, item.cast());
+        list_cells((*plan).invalItems).any(|item| (*item.cast::<pg_sys::PlanInvalItem>()).cacheId == cache)
+    }
+}
+
+/// Whether this is the text of the client's message.
+///
+/// # Safety
+/// `source` must be null or a C string.
+pub unsafe fn is_clients_text(source: *const c_char) -> bool {
+    // SAFETY: guaranteed by the caller, and a variable of this process.
+    unsafe {
+        let message = pg_sys::debug_query_string;
+        !source.is_null() && !message.is_null() && libc::strcmp(source, message) == 0
+    }
+}
+
+/// Whether this is the text of the statement that the client's EXECUTE names.
+///
+/// # Safety
+/// As for [`is_clients_text`].
+pub unsafe fn is_executed_text(source: *const c_char) -> bool {
+    // SAFETY: the active portal is null or live, and a node is of the type that its tag names.
+    unsafe {
+        let statements = pg_sys::ActivePortal
+            .as_ref()
+            .map_or(null_mut(), |portal| portal.stmts);
+        list_cells(statements).any(|plan| {
+            let node = (*plan.cast::<PlannedStmt>()).utilityStmt;
+            !node.is_null() && (*node).type_ == NodeTag::T_ExecuteStmt && {
+                let prepared =
+                    pg_sys::FetchPreparedStatement((*node.cast::<pg_sys::ExecuteStmt>()).name, false);
+                prepared
+                    .as_ref()
+                    .is_some_and(|prepared| (*prepared.plansource).query_string == source)
+            }
+        })
     }
 }
 
@@ -208,9 +349,7 @@ pub unsafe fn examine(query: *mut pg_sys::QueryDesc) -> (Origin, Need) {
     // SAFETY: guaranteed by the caller. The active portal is null or live, and the texts are null or C strings.
     unsafe {
         let plan = (*query).plannedstmt;
-        let has_mark = |mark| {
-            list_cells((*plan).invalItems).any(|item| (*item.cast::<pg_sys::PlanInvalItem>()).cacheId == mark)
-        };
+        let has_mark = |cache| has_mark(plan, cache);
         let need =
             if (*plan).commandType != CmdType::CMD_SELECT || has_mark(WRITES) || has_mark(COMES_FROM_RULE) {
                 Need::Write
@@ -219,8 +358,7 @@ pub unsafe fn examine(query: *mut pg_sys::QueryDesc) -> (Origin, Need) {
             } else {
                 Need::None
             };
-        let (source, message) = ((*query).sourceText, pg_sys::debug_query_string);
-        let is_clients_text = !source.is_null() && !message.is_null() && libc::strcmp(source, message) == 0;
+        let is_clients_text = is_clients_text((*query).sourceText);
         // The portals of a simple query and of EXECUTE are invisible. That of Bind has a cached plan, and a cursor's has none.
         let portal = pg_sys::ActivePortal.as_ref().filter(|portal| {
             list_cells(portal.stmts).any(|statement| statement == plan.cast())

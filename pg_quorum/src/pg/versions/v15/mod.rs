@@ -38,17 +38,19 @@ pub unsafe fn resolve_conflict(horizon: pg_sys::TransactionId, _is_catalog: bool
     unsafe { pg_sys::ResolveRecoveryConflictWithSnapshot(horizon, node) }
 }
 
-/// Returns a setting, or null. `find_option` is private, so this searches all settings.
+/// Returns a setting, or null. `find_option` is private, so this searches the array, which is sorted by `guc_name_compare`.
 pub fn find_setting(name: &CStr) -> *mut pg_sys::config_generic {
+    fn folded(name: &CStr) -> impl Iterator<Item = u8> {
+        name.to_bytes().iter().map(u8::to_ascii_lowercase)
+    }
     // SAFETY: PostgreSQL's array of live settings, and its length.
     unsafe {
         let all = std::slice::from_raw_parts(
             pg_sys::get_guc_variables(),
             pg_sys::GetNumConfigOptions() as usize,
         );
-        let found = all
-            .iter()
-            .find(|setting| libc::strcasecmp((***setting).name, name.as_ptr()) == 0);
-        found.copied().unwrap_or(std::ptr::null_mut())
+        let found =
+            all.binary_search_by(|setting| folded(CStr::from_ptr((**setting).name)).cmp(folded(name)));
+        found.map_or(std::ptr::null_mut(), |at| all[at])
     }
 }
