@@ -375,7 +375,20 @@ pub fn advertise_host() -> Option<String> {
     Some(text(&ADVERTISE_HOST)).filter(|host| !host.is_empty())
 }
 
-/// Whether this server can connect to a writer, and so becomes a replica when another compute has the volume.
+/// The value of `primary_conninfo` with which a replica always gets its log from the nodes. libpq would refuse it.
+pub const NODES_AS_UPSTREAM: &str = "pg_quorum.nodes";
+
+/// Makes the nodes the default upstream, because PostgreSQL starts no walreceiver without `primary_conninfo`. Called in the postmaster.
+pub fn follow_nodes_by_default() {
+    config::set_default("primary_conninfo", NODES_AS_UPSTREAM);
+}
+
+/// Whether this server does not know how to connect to a writer, but can get the log from the nodes.
+pub fn follows_only_nodes() -> bool {
+    config::get("primary_conninfo") == NODES_AS_UPSTREAM
+}
+
+/// Whether this server can get a writer's log, and so becomes a replica when another compute has the volume.
 pub fn can_follow() -> bool {
     !config::get("primary_conninfo").is_empty()
 }

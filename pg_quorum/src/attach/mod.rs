@@ -140,6 +140,9 @@ impl AttachSettings {
 /// fails, a FATAL message ends the start.
 pub fn attach(occasion: Occasion) {
     let listeners = SuspendedListeners::suspend();
+    if let Ok(last) = load_attachment(&server::data_directory()) {
+        allow_following(&last);
+    }
     let attached = attach_in_any_role(occasion);
     let resumed = listeners
         .resume()
@@ -268,11 +271,22 @@ fn adopt(pgdata: &Path, is_replica: bool) -> Result<()> {
     state.raise_read_floor(attachment.vdl);
     state.set_replica(is_replica);
     crate::pg::process::one_shot_workers::note_role(is_replica);
+    allow_following(&attachment);
+    let is_follower = attachment.membership.source().is_some();
+    state.succession.set_follower(is_follower);
+    state.log_source.set_wants_nodes(is_follower);
     if !is_replica && crate::settings::can_follow() {
         state.succession.set_needs_lease();
     }
     state.set_link(LinkState::Starting);
     Ok(())
+}
+
+/// Lets the servers of a volume that is, or has been, a follower be replicas without any setting.
+fn allow_following(attachment: &Attachment) {
+    if attachment.membership.replication.is_some() {
+        crate::settings::follow_nodes_by_default();
+    }
 }
 
 /// Returns the segments that SQL shows until the link worker knows more, so that a server that accepts connections

@@ -32,7 +32,7 @@ pub struct LocalCluster {
 
 /// Takes the volume under a new epoch. Creates it first if the nodes have none and this directory is to be imported.
 /// Leaves the volume alone if it would replace a cluster that exists only in this directory. If another compute has the
-/// volume, fails, and makes the directory a replica's if the server can follow that compute.
+/// volume, fails, and makes the directory a replica's if the server can follow that compute. A follower's servers always can.
 pub async fn take(
     settings: &AttachSettings,
     cluster: &LocalCluster,
@@ -96,7 +96,9 @@ pub async fn take(
             | TakeError::Superseded { .. }
             | TakeError::Contended { .. }
             | TakeError::Role(_)),
-        ) if settings.can_follow && cluster.contents == DirectoryContents::Cache => {
+        ) if (settings.can_follow || matches!(error, TakeError::Role(_)))
+            && cluster.contents == DirectoryContents::Cache =>
+        {
             pgdata::become_replica(&settings.pgdata).map_err(|error| Failure::new(error.to_string()))?;
             Err(Failure {
                 hint: None,

@@ -18,6 +18,7 @@ mod gateway;
 mod index_scans;
 mod libraries;
 mod masks;
+mod node_receiver;
 mod promotion;
 mod quota;
 mod redo;

@@ -83,6 +83,15 @@ fn is_replica() -> bool {
 /// Refuses a call of `pg_promote`, which could not report a success.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn refuse_function() {
+    if is_replica() && shared::state().succession.is_follower() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            "this replica cannot be promoted, because its volume is a follower",
+            |report| {
+                report.set_hint("Use \"quorumctl follower switchover\", or \"quorumctl follower promote\" if the source is lost.")
+            },
+        );
+    }
     if is_replica() {
         let hint = format!(
             "Use \"quorumctl failover --to NAME\" or \"pg_ctl promote -D {}\".",

@@ -3,13 +3,15 @@
 //! The nodes list the current writer with its host and port. These replace the ones in `primary_conninfo`, so a replica
 //! follows a failover without a change of its settings. Every second attempt uses the configured ones, in case the writer
 //! cannot be reached at the address that it announces.
+//!
+//! A follower's replica connects to no server ([`super::node_receiver`]).
 
 use std::ffi::{CStr, CString, c_char};
 use std::sync::OnceLock;
 
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_guard, pg_sys};
 
-use super::versions;
+use super::{node_receiver, versions};
 use crate::os::patch::Patch;
 use crate::pg::xlog::libpq;
 use crate::{settings, shared};
@@ -39,7 +41,27 @@ pub fn original() -> pg_sys::walrcv_connect_fn {
     ORIGINAL.get().copied().flatten()
 }
 
-/// Runs before a process connects, and returns the connection string to use. Has no pgrx guard, and holds nothing that needs
+/// Returns a connection to the storage nodes if this process is a walreceiver that is to use them.
+///
+/// # Safety
+/// `conninfo` must be a C string.
+pub unsafe fn connect_to_nodes(conninfo: *const c_char) -> Option<*mut pg_sys::WalReceiverConn> {
+    // SAFETY: the caller's argument, and a plain variable of this process.
+    let (kind, conninfo) = unsafe { (pg_sys::MyBackendType, CStr::from_ptr(conninfo)) };
+    let state = shared::state();
+    let wants_nodes =
+        state.log_source.wants_nodes() || conninfo.to_bytes() == settings::NODES_AS_UPSTREAM.as_bytes();
+    if kind != pg_sys::BackendType::B_WAL_RECEIVER || !wants_nodes {
+        return None;
+    }
+    let attempts = state.succession.connection_attempts();
+    state.succession.set_connection_attempts(attempts.wrapping_add(1));
+    publish_errors();
+    // SAFETY: this function was called through that table.
+    Some(unsafe { node_receiver::connect() })
+}
+
+/// Runs before a process connects to a server, and returns the connection string to use. Has no pgrx guard, and holds nothing that needs
 /// dropping: an ERROR passes through this frame unchanged.
 ///
 /// # Safety
@@ -65,7 +87,10 @@ pub unsafe fn before_connect(conninfo: *const c_char) -> *const c_char {
 unsafe extern "C-unwind" fn choose(configured: *const c_char) -> *const c_char {
     // SAFETY: guaranteed by the caller.
     let text = unsafe { CStr::from_ptr(configured) };
-    publish_errors(text);
+    match libpq::check_conninfo(text) {
+        Ok(()) => publish_errors(),
+        Err(error) => shared::state().log_source.receiver_error.set(&error.to_string()),
+    }
     let shared = &shared::state().succession;
     let writer = shared.servers().into_iter().find(|server| !server.is_replica());
     let attempts = shared.connection_attempts();
@@ -82,14 +107,9 @@ unsafe extern "C-unwind" fn choose(configured: *const c_char) -> *const c_char {
 }
 
 /// Makes the error that ends this walreceiver the reason why the replica is `waiting`.
-fn publish_errors(conninfo: &CStr) {
-    match libpq::check_conninfo(conninfo) {
-        Err(error) => shared::state().log_source.receiver_error.set(&error.to_string()),
-        Ok(()) => {
-            // SAFETY: a plain variable of this process.
-            NEXT_LOG_HOOK.get_or_init(|| unsafe { (&raw mut pg_sys::emit_log_hook).replace(Some(on_log)) });
-        }
-    }
+fn publish_errors() {
+    // SAFETY: a plain variable of this process.
+    NEXT_LOG_HOOK.get_or_init(|| unsafe { (&raw mut pg_sys::emit_log_hook).replace(Some(on_log)) });
 }
 
 /// Has no pgrx guard, because it runs while an error is reported.

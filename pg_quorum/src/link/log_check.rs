@@ -3,7 +3,8 @@
 //! An export has the volume's system identifier and timeline, and may even begin with the same record as the volume's next epoch.
 //! So nothing in a record tells whose it is. One of these must hold:
 //!
-//! * It comes from a stream whose sender has vouched for it (`hooks::stream_origin`). This is the normal case, and costs nothing.
+//! * It comes from a stream whose sender has vouched for it (`hooks::stream_origin`), or from the nodes' own stream
+//!   (`hooks::node_receiver`). This is the normal case, and costs nothing.
 //! * The nodes have a durable record with the same position, length and checksum. This covers `restore_command`, files in `pg_wal`,
 //!   and all other senders.
 //!
@@ -14,8 +15,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
-use client::{Attachment, ClientConfig, StateError, Transport, observe_volume, read_wal};
+use client::{Attachment, StateError, Transport, observe_volume, read_wal};
 use pgrx::PgSqlErrorCode;
 use types::Lsn;
 use wal::{RawRecord, WalLayout, WalSplitter};
@@ -23,8 +23,8 @@ use wal::{RawRecord, WalLayout, WalSplitter};
 use super::LinkSettings;
 use crate::os::thread::block_on_quiet_thread;
 use crate::pg::process::postmaster_death;
+use crate::pg::report;
 use crate::pg::xlog::standby;
-use crate::pg::{report, server};
 use crate::shared::{INTERRUPT_POLL, SharedState, Trust};
 
 /// How much log to read beyond the record in question.
@@ -136,14 +136,7 @@ fn wait_for_log(state: &SharedState, record: Fingerprint) -> VecDeque<Fingerprin
 }
 
 fn ask_nodes(record: Fingerprint) -> anyhow::Result<VecDeque<Fingerprint>> {
-    let attached = pgdata::load_attachment(&server::data_directory())?
-        .context("this directory is not attached to a volume")?;
-    let mut config = ClientConfig {
-        nodes: crate::settings::nodes(),
-        volume: Some(attached.volume),
-        transport: LinkSettings::current()?.transport,
-    }
-    .with_members(&attached.membership);
+    let (attached, mut config) = LinkSettings::attached_volume()?;
     // Each node is asked once, because the epoch may change.
     config.transport.timeouts.quorum = Duration::ZERO;
     block_on_quiet_thread("log check", async move || {

@@ -7,10 +7,11 @@
 //! * [`succession`]: leases, claims and changes of role
 //! * [`lookups`]: the addresses of nodes that have host names
 //! * [`replica`]: a replica's main thread, in place of shipping
-//! * [`slots`], [`slru_files`], [`log_check`], [`without_worker`]: requests that other processes send themselves
+//! * [`slots`], [`slru_files`], [`log_check`], [`node_log`], [`without_worker`]: requests that other processes send themselves
 
 pub mod log_check;
 pub mod lookups;
+pub mod node_log;
 pub mod pacing;
 mod reading;
 mod replica;

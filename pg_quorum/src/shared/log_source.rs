@@ -34,6 +34,9 @@ pub struct LogSource {
     trust: AtomicU64,
     /// The process ID of the walreceiver that the trust is about.
     receiver: AtomicI32,
+    /// Whether walreceivers are to use the nodes, and the process ID of the last one that has done so.
+    wants_nodes: AtomicBool,
+    node_receiver: AtomicI32,
     is_rejected: AtomicBool,
     /// The error with which the last walreceiver ended. Empty once one streams.
     pub receiver_error: SharedText<512>,
@@ -69,6 +72,22 @@ impl LogSource {
         let _ = self
             .trust
             .compare_exchange(old.to_word(), new.to_word(), Ordering::SeqCst, Ordering::SeqCst);
+    }
+
+    pub fn wants_nodes(&self) -> bool {
+        self.wants_nodes.load(Ordering::SeqCst)
+    }
+
+    pub fn set_wants_nodes(&self, wants_nodes: bool) {
+        self.wants_nodes.store(wants_nodes, Ordering::SeqCst);
+    }
+
+    pub fn is_node_receiver(&self, receiver: i32) -> bool {
+        self.node_receiver.load(Ordering::SeqCst) == receiver
+    }
+
+    pub fn set_node_receiver(&self, receiver: i32) {
+        self.node_receiver.store(receiver, Ordering::SeqCst);
     }
 
     /// Asks the link worker for a new attach, which discards the local log.

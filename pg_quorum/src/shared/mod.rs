@@ -311,6 +311,22 @@ impl SharedState {
         self.link() == LinkState::Gone
     }
 
+    /// Returns the host and port of the server whose commits this replica shows. On a follower, that is in another region.
+    pub fn writer_address(&self) -> Option<(Option<String>, u16)> {
+        if let Some(remote) = self.succession.remote_writer() {
+            return Some((Some(remote.host), remote.port));
+        }
+        let mut servers = self.succession.servers().into_iter();
+        let writer = servers.find(|server| !server.is_replica())?;
+        Some((writer.host, writer.port))
+    }
+
+    /// Whether this replica gets the log that a server of the volume with this UUID writes.
+    pub fn is_writers_volume(&self, volume: &str) -> bool {
+        let remote = self.succession.remote_writer();
+        volume == self.volume.get() || remote.is_some_and(|remote| remote.volume.to_string() == volume)
+    }
+
     pub fn fenced(&self) -> bool {
         self.link() == LinkState::Fenced
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use client::lease_clock;
 use quorum::Monotonic;
+use quorum::follow::SourceWriter;
 use quorum::succession::{MAX_SERVERS, ServerReport};
 
 use super::SharedText;
@@ -22,7 +23,10 @@ pub struct SharedSuccession {
     is_slot_save_pending: AtomicBool,
     commit_lag_us: AtomicU64,
     connection_attempts: AtomicU32,
+    is_follower: AtomicBool,
+    has_had_follower: AtomicBool,
     servers: SharedText<LIST_BYTES>,
+    remote_writer: SharedText<2048>,
 }
 
 fn microseconds(duration: Duration) -> u64 {
@@ -39,6 +43,35 @@ impl SharedSuccession {
     pub fn publish_servers(&self, servers: &[ServerReport]) {
         self.servers
             .set(&serde_json::to_string(servers).unwrap_or_default());
+    }
+
+    /// Returns the writer in another region whose log this replica gets.
+    pub fn remote_writer(&self) -> Option<SourceWriter> {
+        serde_json::from_str(&self.remote_writer.get()).unwrap_or_default()
+    }
+
+    /// Only one thread may call this.
+    pub fn publish_remote_writer(&self, writer: Option<&SourceWriter>) {
+        self.remote_writer
+            .set(&serde_json::to_string(&writer).unwrap_or_default());
+    }
+
+    /// Whether the volume follows another one.
+    pub fn is_follower(&self) -> bool {
+        self.is_follower.load(Ordering::Acquire)
+    }
+
+    pub fn set_follower(&self, is_follower: bool) {
+        self.is_follower.store(is_follower, Ordering::Release);
+    }
+
+    /// Whether this writer has seen a report on a follower since its attach.
+    pub fn has_had_follower(&self) -> bool {
+        self.has_had_follower.load(Ordering::Acquire)
+    }
+
+    pub fn note_follower(&self) {
+        self.has_had_follower.store(true, Ordering::Release);
     }
 
     /// Whether this is a writer that a replica may succeed. It answers only while its lease is confirmed.

@@ -127,7 +127,7 @@ pub struct ReplicaSettings {
     pub name: Option<String>,
     /// `pg_quorum.failover_priority`.
     pub priority: u16,
-    /// The connection string for the volume's writer (`primary_conninfo`).
+    /// The connection string for the volume's writer (`primary_conninfo`). A follower's replica may have an empty one.
     pub conninfo: String,
     /// The command that gets log that the writer no longer has.
     pub restore_command: String,
@@ -335,16 +335,21 @@ pub(super) fn local_settings(new: &NewDirectory) -> String {
         let _ = writeln!(text, "port = {port}");
     }
     if let Some(replica) = &new.replica {
+        // An empty value would replace the default with which a follower's replica gets its log from the nodes.
+        let conninfo = match replica.conninfo.as_str() {
+            "" => "#primary_conninfo = 'user=replicator'".to_owned(),
+            conninfo => format!("primary_conninfo = {}", quoted(conninfo)),
+        };
         let _ = write!(
             text,
             "\n# While standby.signal is in the data directory, this server is a replica. It gets the log from the volume's writer,\n\
              # whose host and port replace those in primary_conninfo, and from the storage nodes what the writer no longer has.\n\
-             primary_conninfo = {}\n\
+             # While the volume is a follower, all of the log comes from the storage nodes.\n\
+             {conninfo}\n\
              restore_command = {}\n\
              wal_retrieve_retry_interval = 1s\n\
              cluster_name = {}\n\
              pg_quorum.failover_priority = {}\n\n",
-            quoted(&replica.conninfo),
             quoted(&replica.restore_command),
             quoted(replica.name.as_deref().unwrap_or_default()),
             replica.priority,

@@ -11,7 +11,7 @@ use pgdata::{ComputeIdentity, DirectoryContents, request_force};
 use quorum::succession::{Readiness, ServerReport};
 use serde::Serialize;
 
-use super::replica::{address, describe, server_list};
+use super::replica::{address, describe, follower_readiness, follower_reason, server_list};
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
 
@@ -83,9 +83,12 @@ pub async fn run(invocation: &Invocation<'_>, command: &FailoverCommand) -> Resu
 }
 
 async fn check(invocation: &Invocation<'_>, name: Option<&str>) -> Result<bool> {
-    let list = server_list(invocation).await?;
+    let (list, source) = server_list(invocation).await?;
     let began = Instant::now();
     let readiness = loop {
+        if let Some(source) = source {
+            break follower_readiness(source);
+        }
         let servers = list.servers().await?;
         let readiness = match name.map(|name| find(&servers, name)) {
             None => Ok(Readiness::of(&servers)),
@@ -106,7 +109,10 @@ async fn check(invocation: &Invocation<'_>, name: Option<&str>) -> Result<bool> 
 }
 
 async fn hand_over(invocation: &Invocation<'_>, name: &str, command: &FailoverCommand) -> Result<()> {
-    let list = server_list(invocation).await?;
+    let (list, source) = server_list(invocation).await?;
+    if let Some(source) = source {
+        bail!(follower_reason(source));
+    }
     let began = Instant::now();
     let mut server = loop {
         match find(&list.servers().await?, name) {

@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use client::{ServerList, observe_volume};
 use pgdata::ReplicaSettings;
 use quorum::succession::{MAX_NAME_BYTES, Readiness, ServerReport};
 use serde::Serialize;
+use types::VolumeId;
 
 use super::compute::{DirectoryFlags, inheritance, new_directory};
 use super::wal::restore_command;
@@ -30,9 +31,9 @@ pub struct Create {
     #[command(flatten)]
     directory: DirectoryFlags,
     /// How the replica connects to the volume's writer, as for primary_conninfo. The replica replaces host and port
-    /// with those of the current writer
+    /// with those of the current writer. On a follower it is optional, and used only after a switchover
     #[arg(long, value_name = "CONNINFO")]
-    primary: String,
+    primary: Option<String>,
     /// The replica's name, as the setting cluster_name [default: the name of its directory]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
@@ -88,10 +89,21 @@ pub async fn run(invocation: &Invocation<'_>, command: &ReplicaCommand) -> Resul
 
 async fn make(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
     let mut new = new_directory(invocation, &create.directory).await?;
+    if create.primary.is_none() {
+        let volume = observe_volume(&invocation.config()?).await?;
+        ensure!(
+            volume.membership.source().is_some(),
+            "the volume is not a follower, so its replicas get the log from the writer: add --primary CONNINFO"
+        );
+        eprintln!(
+            "quorumctl: warning: without --primary, the replica cannot connect to a writer after a switchover. It then keeps getting \
+             the log from the storage nodes, later and without hot_standby_feedback. To change that, set primary_conninfo"
+        );
+    }
     new.replica = Some(ReplicaSettings {
         name: create.name.clone(),
         priority: create.priority,
-        conninfo: create.primary.clone(),
+        conninfo: create.primary.clone().unwrap_or_default(),
         restore_command: restore_command(invocation, new.volume.volume)?,
     });
     let identity = new.create(inheritance(invocation, &create.directory).await?.as_ref())?;
@@ -105,16 +117,22 @@ async fn make(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
         return Ok(true);
     }
     let dir = created.pgdata.display();
+    let next = match create.primary {
+        Some(_) => {
+            "For failovers, set listen_addresses there, and primary_conninfo on the writer. Then run: quorumctl failover --check"
+        }
+        None => "For a switchover, set listen_addresses there.",
+    };
     print_text(&format!(
-        "{dir} is a read replica of volume {}.\nReview postgresql.conf, then start the server: pg_ctl -D {dir} start\n\
-         For failovers, set listen_addresses there, and primary_conninfo on the writer. Then run: quorumctl failover --check\n",
+        "{dir} is a read replica of volume {}.\nReview postgresql.conf, then start the server: pg_ctl -D {dir} start\n{next}\n",
         created.volume
     ))?;
     Ok(true)
 }
 
 async fn list(invocation: &Invocation<'_>) -> Result<bool> {
-    let servers = server_list(invocation).await?.servers().await?;
+    let (list, source) = server_list(invocation).await?;
+    let servers = list.servers().await?;
     let replicas = servers.iter().filter(|server| server.is_replica());
     if invocation.json {
         print_json(&replicas.map(json_row).collect::<Vec<_>>())?;
@@ -135,6 +153,7 @@ async fn list(invocation: &Invocation<'_>) -> Result<bool> {
     ];
     let rows: Vec<Vec<String>> = replicas.map(text_row).collect();
     let writer = match servers.iter().find(|server| !server.is_replica()) {
+        _ if source.is_some() => "The writer is in another region.".to_owned(),
         Some(writer) => format!("The writer is {} ({}).", writer.name, address(writer)),
         None => "No writer is running.".to_owned(),
     };
@@ -145,9 +164,26 @@ async fn list(invocation: &Invocation<'_>) -> Result<bool> {
             server.waiting_reason()?
         ))
     });
-    let notes: String = waiting.chain([describe(&Readiness::of(&servers))]).collect();
+    let readiness = source.map_or_else(|| Readiness::of(&servers), follower_readiness);
+    let notes: String = waiting.chain([describe(&readiness)]).collect();
     print_text(&format!("{}\n{writer}\n{notes}", table(&header, &rows)))?;
     Ok(true)
+}
+
+/// Returns the verdict on a follower of `source`, none of whose replicas takes over.
+pub fn follower_readiness(source: VolumeId) -> Readiness {
+    Readiness {
+        fit: Some(false),
+        successors: Vec::new(),
+        reasons: vec![follower_reason(source)],
+        warnings: Vec::new(),
+    }
+}
+
+pub fn follower_reason(source: VolumeId) -> String {
+    format!(
+        "the volume is a follower of volume {source}: to make it the primary, use quorumctl follower switchover"
+    )
 }
 
 /// Returns the verdict and its reasons as lines.
@@ -203,13 +239,12 @@ fn text_row(replica: &ServerReport) -> Vec<String> {
     ]
 }
 
-/// Connects to the nodes of the volume, which list its servers.
-pub async fn server_list(invocation: &Invocation<'_>) -> Result<ServerList> {
+/// Connects to the nodes of the volume, which list its servers. Also returns the volume that it follows.
+pub async fn server_list(invocation: &Invocation<'_>) -> Result<(ServerList, Option<VolumeId>)> {
     let config = invocation.config()?;
-    Ok(ServerList::new(
-        observe_volume(&config).await?,
-        &config.transport,
-    )?)
+    let volume = observe_volume(&config).await?;
+    let source = volume.membership.source().map(|source| source.volume);
+    Ok((ServerList::new(volume, &config.transport)?, source))
 }
 
 /// Returns a server's `host:port`.

@@ -21,6 +21,10 @@ mod v17;
 mod v18;
 
 pub use executor_run::register as register_executor_run;
+#[cfg(any(feature = "pg17", feature = "pg18"))]
+pub use since17::create_no_slot;
+#[cfg(any(feature = "pg15", feature = "pg16"))]
+pub use until16::create_no_slot;
 #[cfg(feature = "pg15")]
 pub use v15::{connect_upstream, find};
 #[cfg(feature = "pg16")]

@@ -29,6 +29,10 @@ pub unsafe extern "C-unwind" fn connect_upstream(
     application: *const c_char,
     error: *mut *mut c_char,
 ) -> *mut pg_sys::WalReceiverConn {
+    // SAFETY: the caller's argument.
+    if let Some(connection) = unsafe { upstream::connect_to_nodes(conninfo) } {
+        return connection;
+    }
     let original = upstream::original().expect("the table was found");
     // SAFETY: the caller's arguments.
     unsafe {
@@ -41,4 +45,17 @@ pub unsafe extern "C-unwind" fn connect_upstream(
             error,
         )
     }
+}
+
+/// Replaces `walrcv_create_slot` in a walreceiver that uses the storage nodes.
+pub unsafe extern "C-unwind" fn create_no_slot(
+    _connection: *mut pg_sys::WalReceiverConn,
+    _name: *const c_char,
+    _is_temporary: bool,
+    _is_two_phase: bool,
+    _is_failover: bool,
+    _snapshot: pg_sys::CRSSnapshotAction::Type,
+    _lsn: *mut pg_sys::XLogRecPtr,
+) -> *mut c_char {
+    std::ptr::null_mut()
 }

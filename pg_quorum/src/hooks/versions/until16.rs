@@ -1,6 +1,8 @@
-//! Adapters for the storage manager of PostgreSQL 15 and 16, which takes one block at a time.
+//! Adapters for PostgreSQL 15 and 16, whose storage manager takes one block at a time.
 
-use pgrx::pg_sys::{ForkNumber, SMgrRelation};
+use std::ffi::c_char;
+
+use pgrx::pg_sys::{self, ForkNumber, SMgrRelation};
 
 use crate::hooks::smgr;
 use crate::pg::storage::page::Page;
@@ -29,4 +31,16 @@ pub unsafe extern "C-unwind" fn write(
 ) {
     // SAFETY: as above.
     unsafe { smgr::write(reln, number, block, &raw const page, 1, skip_fsync) }
+}
+
+/// Replaces `walrcv_create_slot` in a walreceiver that uses the storage nodes.
+pub unsafe extern "C-unwind" fn create_no_slot(
+    _connection: *mut pg_sys::WalReceiverConn,
+    _name: *const c_char,
+    _is_temporary: bool,
+    _is_two_phase: bool,
+    _snapshot: pg_sys::CRSSnapshotAction::Type,
+    _lsn: *mut pg_sys::XLogRecPtr,
+) -> *mut c_char {
+    std::ptr::null_mut()
 }

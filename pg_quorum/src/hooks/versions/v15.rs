@@ -44,6 +44,10 @@ pub unsafe extern "C-unwind" fn connect_upstream(
     application: *const c_char,
     error: *mut *mut c_char,
 ) -> *mut pg_sys::WalReceiverConn {
+    // SAFETY: the caller's argument.
+    if let Some(connection) = unsafe { upstream::connect_to_nodes(conninfo) } {
+        return connection;
+    }
     let original = upstream::original().expect("the table was found");
     // SAFETY: the caller's arguments.
     unsafe { original(upstream::before_connect(conninfo), is_logical, application, error) }

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use types::ComputeId;
 
 use super::lag::Backlog;
+use super::region::{self, Inflow};
 use super::role;
 use super::self_check::SelfCheck;
 use super::upstream::Upstream;
@@ -45,6 +46,8 @@ pub struct Candidacy {
     report: ServerReport,
     measured_at: Instant,
     stranded_since: Option<Instant>,
+    /// The number of the last epoch that was found to be over while the volume was a follower.
+    ended_epoch: u64,
 }
 
 impl Candidacy {
@@ -77,10 +80,11 @@ impl Candidacy {
             report,
             measured_at: Instant::now(),
             stranded_since: None,
+            ended_epoch: 0,
         })
     }
 
-    /// Returns a receiver that is notified when a writer of a later epoch is running.
+    /// Returns a receiver that is notified when a writer of a later epoch is running, or a follower's epoch is over.
     pub fn writer_epoch(&self) -> watch::Receiver<u64> {
         self.writer_epoch.subscribe()
     }
@@ -99,10 +103,18 @@ impl Candidacy {
                 if let Some(reason) = self.state.log_source.rejection() {
                     role::attach_again(self.state, &reason);
                 }
+                region::publish_role(self.state, self.announcer.outlooks());
                 self.decide();
                 if self.measured_at.elapsed() >= TICK {
-                    self.follow_writer();
-                    self.measure();
+                    let inflow = Inflow::of(self.state, &self.epochs.borrow(), self.announcer.outlooks());
+                    self.state
+                        .succession
+                        .publish_remote_writer(inflow.as_ref().and_then(Inflow::writer));
+                    match self.state.succession.is_follower() {
+                        true => self.follow_relay(),
+                        false => self.follow_writer(),
+                    }
+                    self.measure(inflow.as_ref());
                 }
             }
             self.announcer.set(announcement(&self.report));
@@ -114,6 +126,9 @@ impl Candidacy {
         if self.state.succession.take_promotion_request() {
             pgrx::log!("pg_quorum: received a request for promotion");
             match self.report.obstacles() {
+                _ if self.state.succession.is_follower() => pgrx::warning!(
+                    "pg_quorum: the promotion is refused: the volume is a follower. To make it the primary, use quorumctl follower switchover"
+                ),
                 [] => self.candidate.order(now),
                 obstacles => pgrx::warning!(
                     "pg_quorum: the promotion is refused: {}. To override this, use quorumctl failover --allow-unfit",
@@ -141,14 +156,33 @@ impl Candidacy {
         self.report.claim = claim;
     }
 
+    fn follow_relay(&mut self) {
+        let (outlooks, now) = (self.announcer.outlooks(), lease_clock());
+        let mut servers = outlooks.servers(now);
+        // The writer of a demoted volume stays listed for some seconds.
+        servers.retain(ServerReport::is_replica);
+        self.state.succession.publish_servers(&servers);
+        self.upstream.look(self.state, None);
+        self.self_check.forget_writer();
+        self.stranded_since = None;
+        let epoch = self.epochs.borrow().epoch;
+        // Relays are not listed. If the next epoch has not started yet, the request to keep the position finds it later.
+        if epoch.number > self.ended_epoch && outlooks.has_quorum(now) && outlooks.lease_end(epoch).is_none()
+        {
+            self.ended_epoch = epoch.number;
+            self.writer_epoch.send_modify(|_| {});
+        }
+    }
+
     fn follow_writer(&mut self) {
         let servers = self.announcer.outlooks().servers(lease_clock());
         self.state.succession.publish_servers(&servers);
-        let Some(writer) = servers.iter().find(|server| !server.is_replica()) else {
+        let writer = servers.iter().find(|server| !server.is_replica());
+        self.upstream.look(self.state, writer);
+        let Some(writer) = writer else {
             self.stranded_since = None;
             return;
         };
-        self.upstream.look(self.state, writer);
         self.self_check.note_writer(writer);
         if writer.epoch > *self.writer_epoch.borrow() {
             self.writer_epoch.send_replace(writer.epoch);
@@ -170,14 +204,17 @@ impl Candidacy {
         }
     }
 
-    fn measure(&mut self) {
+    fn measure(&mut self, inflow: Option<&Inflow>) {
         self.measured_at = Instant::now();
         let durable = self.announcer.outlooks().vdl(lease_clock());
         let report = &mut self.report;
         report.epoch = self.state.epoch();
         report.read_point = self.state.vdl();
-        report.lag_bytes = durable.bytes_since(report.read_point);
-        let waiting = self.backlog.age(durable, report.read_point, self.measured_at);
+        report.lag_bytes = durable
+            .max(inflow.map_or(durable, Inflow::source_vdl))
+            .bytes_since(report.read_point);
+        let waiting = self.backlog.age(durable, report.read_point, self.measured_at)
+            + inflow.map_or(Duration::ZERO, Inflow::lag);
         report.lag = waiting.max(self.state.succession.take_commit_lag());
         report.holds = *self.holds.borrow();
         let must_wait = self
@@ -188,7 +225,7 @@ impl Candidacy {
             false => settings::failover_priority(),
         };
         let mut details = self.self_check.details(report, self.announcer.outlooks());
-        details.waiting_reason = waiting_reason(self.state);
+        details.waiting_reason = waiting_reason(self.state).or_else(|| inflow?.problem());
         report.state = match details.waiting_reason {
             _ if !standby::accepts_queries() => ServerState::Starting,
             _ if standby::is_paused() => ServerState::Paused,
@@ -205,6 +242,9 @@ fn waiting_reason(state: &SharedState) -> Option<String> {
     let (problem, error) = (source.redo_problem.get(), source.receiver_error.get());
     Some(match standby::receiver() {
         _ if !problem.is_empty() => problem,
+        _ if !settings::can_follow() && source.wants_nodes() => {
+            "primary_conninfo is empty: remove that setting, and restart the server".to_owned()
+        }
         _ if !settings::can_follow() => "primary_conninfo is not set".to_owned(),
         _ if !error.is_empty() => error,
         Receiver::Connected { .. } => return None,

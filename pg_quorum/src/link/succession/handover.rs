@@ -5,7 +5,8 @@
 //! ```
 //!
 //! Commits in flight complete, and so do those that did not wait (`synchronous_commit = off`). Each wait has a limit. If no
-//! successor appears, the writer asks for the volume again, without force.
+//! successor appears, the writer asks for the volume again, without force. In a switchover, the successor is `quorumctl`, which demotes
+//! the volume.
 
 use std::time::{Duration, Instant};
 
@@ -111,7 +112,11 @@ impl Handover {
         lease.give_up();
         loop {
             std::thread::sleep(SUCCESSOR_POLL);
+            // The role is published before the list, and a switchover withdraws its claim after it has changed the role.
             let servers = state.succession.servers();
+            if state.succession.is_follower() {
+                role::step_down(state, "the volume has become a follower");
+            }
             let is_next_writer =
                 |server: &&ServerReport| !server.is_replica() && server.epoch > state.epoch();
             if let Some(writer) = servers.iter().find(is_next_writer) {

@@ -9,6 +9,7 @@ use client::{Announcer, Attachment, Transport, lease_clock};
 use quorum::succession::{Announcement, Outlooks, ServerDetails, ServerReport, ServerState};
 use tokio::sync::watch;
 
+use super::region;
 use crate::attach::{own_details, own_report};
 use crate::os::thread::spawn_quiet_thread;
 use crate::pg::server;
@@ -177,8 +178,13 @@ impl LeaseThread {
         let servers = outlooks.servers(now);
         let lease_end = outlooks.lease_end(attachment.epoch).unwrap_or_default();
         shared.publish_lease_end(lease_end);
+        region::publish_role(self.state, outlooks);
         shared.publish_servers(&servers);
+        if !outlooks.followers(now).is_empty() {
+            shared.note_follower();
+        }
         if terms.details.setup.can_follow
+            || shared.has_had_follower()
             || servers
                 .iter()
                 .any(|server| server.compute != self.report.compute && server.is_replica())

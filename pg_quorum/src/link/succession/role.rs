@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::region;
 use crate::pg::server;
 use crate::settings;
 use crate::shared::{self, LinkState, SharedState};
@@ -27,11 +28,15 @@ pub fn attach_again(state: &SharedState, reason: &str) -> ! {
 }
 
 /// Ends this writer, because another compute holds the volume. Nothing is acknowledged from now on. The server goes on as
-/// a replica if it can connect to other servers, and stops otherwise.
+/// a replica if it can connect to other servers or the volume has been demoted, and stops otherwise.
 pub fn step_down(state: &SharedState, reason: &str) -> ! {
     state.link_message.set(reason);
     state.set_link(LinkState::Fenced);
-    if settings::can_follow() {
+    let shared = &state.succession;
+    if settings::can_follow()
+        || shared.is_follower()
+        || shared.has_had_follower() && region::wait_for_demotion()
+    {
         pgrx::log!("pg_quorum: {reason}; this server restarts its processes to become a replica");
         // The attach would come to the same conclusion, but only after syncing the disk.
         if let Err(error) = pgdata::become_replica(&server::data_directory()) {

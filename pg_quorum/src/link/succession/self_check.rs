@@ -9,6 +9,7 @@ use types::VolumeId;
 
 use crate::attach;
 use crate::pg::server;
+use crate::{settings, shared};
 
 /// How often to repeat the check.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -60,6 +61,13 @@ impl SelfCheck {
         }
     }
 
+    /// A follower has no writer to compare with, so none of its replicas counts as a fit successor.
+    pub fn forget_writer(&mut self) {
+        if self.writer.take().is_some() {
+            self.checked_at = None;
+        }
+    }
+
     /// Whether a takeover without an order would be worse than waiting for the writer.
     pub fn must_wait(&self, own: &ServerReport, is_writer_stopped: bool) -> bool {
         self.writer.as_ref().is_some_and(|writer| {
@@ -83,6 +91,11 @@ impl SelfCheck {
         details
             .obstacles
             .extend(pgdata::tablespace_obstacles(&self.layout, self.volume));
+        if settings::follows_only_nodes() && !shared::state().succession.is_follower() {
+            details.warnings.push(
+                "it cannot connect to a writer, and gets the log later from the storage nodes: set primary_conninfo".to_owned(),
+            );
+        }
         if attach::is_takeover_suspended() {
             details.warnings.push(
                 "its last takeovers have failed, so its priority is 0 for a minute: see its log".to_owned(),

@@ -1,4 +1,4 @@
-//! Keeps a replica's walreceiver connected to the current writer. `hooks::upstream` chooses the address.
+//! Keeps a replica's walreceiver connected to the current writer, or to the nodes of a follower. `hooks::upstream` chooses the address.
 //!
 //! A dead machine closes no connection, and the walreceiver has no timeout for connecting (`libpqrcv_connect`,
 //! libpqwalreceiver.c 15.18). So it is ended from here, and the startup process starts another one.
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use quorum::succession::ServerReport;
 
 use crate::pg::xlog::standby::{self, Receiver};
+use crate::settings;
 use crate::shared::SharedState;
 
 /// How long the walreceiver may take to connect.
@@ -30,15 +31,29 @@ impl Upstream {
     }
 
     /// Checks the walreceiver. `writer` must have been published in shared memory.
-    pub fn look(&mut self, state: &SharedState, writer: &ServerReport) {
-        let receiver = standby::receiver();
+    pub fn look(&mut self, state: &SharedState, writer: Option<&ServerReport>) {
+        let (receiver, source) = (standby::receiver(), &state.log_source);
         if receiver != self.receiver.0 {
             self.receiver = (receiver, Instant::now());
         }
-        if writer.epoch > self.epoch {
-            self.epoch = writer.epoch;
+        // The nodes of a promoted volume provide the rest of the log until there is a writer.
+        let wants_nodes = state.succession.is_follower()
+            || settings::follows_only_nodes()
+            || source.wants_nodes() && writer.is_none();
+        let has_changed = wants_nodes != source.wants_nodes();
+        source.set_wants_nodes(wants_nodes);
+        let has_new_writer = writer.is_some_and(|writer| writer.epoch > self.epoch);
+        self.epoch = self.epoch.max(writer.map_or(0, |writer| writer.epoch));
+        let is_wrong = match receiver {
+            Receiver::Connected { pid } => source.is_node_receiver(pid) != wants_nodes,
+            Receiver::Absent | Receiver::Connecting { .. } => has_changed,
+        };
+        if is_wrong || has_new_writer && !wants_nodes {
             state.succession.set_connection_attempts(0);
             standby::end_receiver();
+        }
+        if writer.is_none() && !wants_nodes {
+            return;
         }
         let has_lasted = self.receiver.1.elapsed() >= CONNECT_PATIENCE;
         match receiver {
