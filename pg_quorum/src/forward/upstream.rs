@@ -22,15 +22,11 @@ impl fmt::Display for Address {
 
 /// Returns the address of the current writer, if there is one.
 pub fn address() -> Option<Address> {
-    let servers = shared::state().succession.servers();
-    let writer = servers.into_iter().find(|server| !server.is_replica())?;
-    Some(Address {
-        host: writer.host,
-        port: writer.port,
-    })
+    let (host, port) = shared::state().writer_address()?;
+    Some(Address { host, port })
 }
 
 /// Whether this replica replays the log that a server of this volume writes.
 pub fn is_acceptable(volume: &str) -> bool {
-    volume == shared::state().volume.get()
+    shared::state().is_writers_volume(volume)
 }
