@@ -293,3 +293,18 @@ COMMENT ON VIEW quorum.shares IS 'the shares of the volume''s pages, as the stor
 REVOKE ALL ON FUNCTION quorum.share_states() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION quorum.share_states() TO pg_monitor;
 GRANT SELECT ON quorum.shares TO pg_monitor;
+
+CREATE FUNCTION quorum.follower_states(
+    OUT name text, OUT volume text, OUT state text, OUT lag_bytes bigint, OUT lag_seconds double precision,
+    OUT max_loss_seconds double precision, OUT message text) RETURNS SETOF record
+  LANGUAGE c STRICT VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'follower_states_wrapper';
+
+CREATE VIEW quorum.followers AS
+  SELECT f.name, f.volume, f.state, f.lag_bytes, f.lag_seconds,
+         pg_catalog.make_interval(secs => f.max_loss_seconds) AS max_loss, f.message
+  FROM quorum.follower_states() f;
+COMMENT ON VIEW quorum.followers IS 'the followers of the volume, and the volume itself if it is one, as their relays report them';
+
+REVOKE ALL ON FUNCTION quorum.follower_states() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION quorum.follower_states() TO pg_monitor;
+GRANT SELECT ON quorum.followers TO pg_monitor;

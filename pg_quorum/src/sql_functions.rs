@@ -1,5 +1,6 @@
 //! The functions of schema `quorum`, thin ones over shared memory. They get their names and columns in `sql/`.
 
+mod followers;
 mod orphans;
 
 use std::time::{Duration, Instant};

@@ -19,6 +19,7 @@
 //! * [`update_slots`]: changes the volume's replication slots under that epoch
 //! * [`VolumeValues`]: loads and saves its configuration and statistics
 //! * [`save_record`], [`NodeWatch`]: make it a supervisor's database, and poll all volumes without opening them
+//! * [`set_loss_bound`], [`LocatedVolume::loss_bound`]: make its commits wait for a follower
 //! * [`set_quota`], [`LocatedVolume::quota`]: limit its size, and show how much of that is used
 //! * [`PageReader`], [`compute_image`], [`read_wal`], [`control_file`]: read what storage derives from the log
 //! * [`observe_volume`], [`HeldReadPoint`], [`PositionKeeper`]: read without taking the volume
@@ -109,7 +110,7 @@ pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::heal::{SplitObstacle, SplitStep};
 pub use quorum::writer::{Attachment, Fenced};
 pub use rebuild::{RebuildFailure, RebuildPlan};
-pub use record::{RecordError, save_record, set_quota};
+pub use record::{RecordError, save_record, set_loss_bound, set_quota};
 pub use rename::{RenameError, Renamed, current_name, last_renaming, rename_volume};
 pub use restore::{Restore, RestoreError, ShareSource};
 pub use restore_nodes::{RestoreNodesError, choose_restore_membership, choose_restore_nodes};

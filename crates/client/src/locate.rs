@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quorum::follow::FollowerListing;
+use quorum::follow::{FollowerListing, LossBound, SavedBound};
 use quorum::quota::{QuotaReport, QuotaUsage};
 use quorum::segment::SegmentState;
 use quorum::values::DatabaseRecord;
@@ -96,6 +96,18 @@ impl LocatedVolume {
 
     pub(crate) fn quota_report(&self) -> Option<QuotaReport> {
         QuotaReport::combine(self.segments().filter_map(|status| status.quota))
+    }
+
+    /// Returns the bound on loss, if the volume is a primary that has one, under the same condition.
+    pub fn loss_bound(&self) -> Option<LossBound> {
+        self.saved_bound()
+            .bound
+            .filter(|_| self.membership.source().is_none())
+    }
+
+    pub(crate) fn saved_bound(&self) -> SavedBound {
+        let saved = self.segments().map(|status| status.loss_bound);
+        saved.max().unwrap_or_default()
     }
 
     /// Returns the last report on each follower of this volume that its segments have received since they were opened.

@@ -1,4 +1,4 @@
-//! Saves a volume's database record or quota, whether or not the volume has a writer or content.
+//! Saves a volume's database record, quota or bound on loss, whether or not the volume has a writer or content.
 //!
 //! No epoch keeps the members from changing meanwhile. A healer copies the values after a write quorum has the joint membership.
 //! So if a read quorum still reports the same members after the save, every later replacement copies this value.
@@ -7,6 +7,7 @@ use std::num::NonZeroU64;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use proto::v1;
+use quorum::follow::{LossBound, SavedBound};
 use quorum::quota::Quota;
 use quorum::values::{DatabaseRecord, SavedValue, ValueName, ValueVersion};
 
@@ -18,7 +19,7 @@ use crate::{CallError, ClientConfig, ConfigError, LocateError, LocatedVolume, Tr
 /// How often to save if the members keep changing.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Why a record or a quota was not saved. The save may take effect anyway.
+/// Why a record, a quota or a bound was not saved. The save may take effect anyway.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RecordError {
     #[error(transparent)]
@@ -67,6 +68,22 @@ pub async fn set_quota(config: &ClientConfig, limit_bytes: Option<NonZeroU64>) -
     .await
 }
 
+/// Saves the bound on loss of the configured source on a write quorum. `None` lifts it. It applies to all commits that begin afterwards.
+///
+/// # Errors
+/// See [`RecordError`].
+pub async fn set_loss_bound(config: &ClientConfig, bound: Option<LossBound>) -> Result<(), RecordError> {
+    let located = locate_quorum(config).await?;
+    let number = next_number(Some(located.saved_bound().number));
+    save(
+        config,
+        located,
+        ValueName::LossBound,
+        SavedBound { number, bound }.into(),
+    )
+    .await
+}
+
 async fn save(
     config: &ClientConfig,
     mut located: LocatedVolume,
@@ -107,7 +124,7 @@ async fn locate_quorum(config: &ClientConfig) -> Result<LocatedVolume, RecordErr
     clippy::disallowed_methods,
     reason = "it only outranks a failed save on nodes that are down"
 )]
-fn next_number(last: Option<u64>) -> u64 {
+pub(crate) fn next_number(last: Option<u64>) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     last.unwrap_or(0).saturating_add(1).max(now.as_millis() as u64)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::convert::{history_from_wire, optional_epoch, share_from_wire, uuid_from_wire};
 use proto::{WireError, v1};
-use quorum::follow::FollowerListing;
+use quorum::follow::{FollowerListing, SavedBound};
 use quorum::quota::QuotaReport;
 use quorum::segment::{ANY_CLUSTER, Holder, SegmentState};
 use quorum::values::DatabaseRecord;
@@ -113,6 +113,8 @@ pub struct SegmentStatus {
     pub is_narrowing: bool,
     /// They may be outdated: see [`crate::LocatedVolume::followers`].
     pub followers: Vec<FollowerListing>,
+    /// It may be outdated: see [`crate::LocatedVolume::loss_bound`].
+    pub loss_bound: SavedBound,
     pub counters: SegmentCounters,
 }
 
@@ -212,6 +214,7 @@ impl TryFrom<v1::SegmentStatus> for SegmentStatus {
             is_archive_exempt: wire.is_archive_exempt,
             record: wire.record.map(Into::into),
             quota: wire.quota.map(Into::into),
+            loss_bound: wire.loss_bound.unwrap_or_default().try_into()?,
             share: wire.share.map(share_from_wire).transpose()?,
             is_narrowing: wire.is_narrowing,
             followers: wire

@@ -1,15 +1,16 @@
-//! Small values that each segment keeps beside its log: the volume's configuration, its statistics, its working set, its database record
-//! and its quota.
+//! Small values that each segment keeps beside its log: the volume's configuration, its statistics, its working set, its database record,
+//! its quota and its bound on loss.
 //!
 //! Only the writer saves a value, as a whole, on a write quorum. Anybody who may read the volume loads the newest one of a read
 //! quorum. A save that has failed may still take effect, because members copy newer versions from each other.
 //!
-//! The database record and the quota are exceptions: tools save them without an epoch, and segments report them with their status.
+//! The last three are exceptions: tools save them without an epoch, and segments report them with their status.
 //!
 //! This module does not know the content of the values.
 
 use serde::{Deserialize, Serialize};
 
+use crate::follow::SavedBound;
 use crate::quota::Quota;
 
 /// The largest content of a value.
@@ -27,15 +28,18 @@ pub enum ValueName {
     WorkingSet,
     /// See [`Quota`].
     Quota,
+    /// See [`SavedBound`].
+    LossBound,
 }
 
 impl ValueName {
-    pub const ALL: [ValueName; 5] = [
+    pub const ALL: [ValueName; 6] = [
         ValueName::Configuration,
         ValueName::Statistics,
         ValueName::Database,
         ValueName::WorkingSet,
         ValueName::Quota,
+        ValueName::LossBound,
     ];
 
     /// Returns the name in requests, and in the names of files.
@@ -46,12 +50,16 @@ impl ValueName {
             ValueName::Database => "database",
             ValueName::WorkingSet => "working-set",
             ValueName::Quota => "quota",
+            ValueName::LossBound => "loss-bound",
         }
     }
 
     /// Whether only the holder of the current epoch may save this value.
     pub fn needs_epoch(self) -> bool {
-        !matches!(self, ValueName::Database | ValueName::Quota)
+        !matches!(
+            self,
+            ValueName::Database | ValueName::Quota | ValueName::LossBound
+        )
     }
 
     /// Whether a segment may take this value from a request of the epoch with this number.
@@ -62,6 +70,7 @@ impl ValueName {
             }
             ValueName::Database => (ValueVersion::TOOL_EPOCH, DatabaseRecord::MAX_BYTES),
             ValueName::Quota => (ValueVersion::TOOL_EPOCH, Quota::MAX_BYTES),
+            ValueName::LossBound => (ValueVersion::TOOL_EPOCH, SavedBound::MAX_BYTES),
         };
         saved.version.epoch <= max_epoch && saved.content.len() <= max_bytes
     }

@@ -193,12 +193,12 @@ unsafe extern "C-unwind" fn is_in_progress(xid: usize) -> bool {
     unsafe { pg_sys::TransactionIdIsInProgress(TransactionId::from_inner(xid as u32)) }
 }
 
-/// If the answer is about a commit, waits until all WAL inserted so far, which includes that commit, is durable.
+/// If the answer is about a commit, waits until all WAL inserted so far, which includes that commit, may be acknowledged.
 #[pg_guard]
 unsafe extern "C-unwind" fn wait_if(is_about_commit: bool) {
     if is_about_commit {
         let end = wal::inserted_end();
         wal::flush_inserted();
-        shared::wait_until_durable(end, None);
+        shared::wait_until_acknowledged(end);
     }
 }

@@ -165,7 +165,7 @@ unsafe extern "C-unwind" fn fdatasync(fd: c_int) -> c_int {
     if shared::try_state().is_some_and(|shared| shared.link_gone() && !shared.is_replica()) {
         let errno = errno();
         crate::link::ship_without_worker();
-        if shared::state().give_up_commits() {
+        if shared::state().ends_waiting_commits() {
             xact::give_up_commit();
         }
         set_errno(errno);

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Two things still end the wait: an immediate shutdown, and a fast shutdown that has waited long enough for a missing
-//! quorum (`give_up_commits`). In the second case the termination goes through, but the session's output is shut off,
+//! quorum or follower (`ends_waiting_commits`). In the second case the termination goes through, but the session's output is shut off,
 //! so that nothing is acknowledged.
 
 use std::cell::Cell;
@@ -195,7 +195,7 @@ fn expect_end(ending: u8) {
 #[pg_guard]
 unsafe extern "C-unwind" fn open_window() {
     let is_open = IN_WINDOW.swap(true, Ordering::SeqCst);
-    if shared::try_state().is_some_and(shared::SharedState::give_up_commits) {
+    if shared::try_state().is_some_and(shared::SharedState::ends_waiting_commits) {
         give_up_waiting();
     } else {
         note_pending();
@@ -332,7 +332,7 @@ extern "C" fn note_signal(signal: c_int) {
     // SAFETY: a plain variable of this process.
     let is_held_off = unsafe { (&raw const pg_sys::InterruptHoldoffCount).read_volatile() } > 0;
     if IN_WINDOW.load(Ordering::SeqCst) && is_held_off || is_waiting() {
-        let gives_up = shared::try_state().is_some_and(shared::SharedState::give_up_commits);
+        let gives_up = shared::try_state().is_some_and(shared::SharedState::ends_waiting_commits);
         if signal != libc::SIGTERM || !gives_up {
             NOTED[index].store(true, Ordering::SeqCst);
             return;

@@ -37,6 +37,7 @@ pub fn run() {
     let attachment = pgdata::load_attachment(&server::data_directory())
         .expect("attach.json can be read")
         .expect("attach has written attach.json");
+    // All commits of this server end above this position, so none of them evades a bound on loss.
     syncrep::release_waiters(attachment.vdl);
     let read_points = Arc::new(ReadPoints::default());
     let settings =

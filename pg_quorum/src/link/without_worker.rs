@@ -24,6 +24,8 @@ use crate::shared::{FetchError, SharedState, state};
 /// About how many bytes of records to put into one batch.
 const BATCH_BYTES: usize = 512 << 10;
 const LOCK_POLL: Duration = Duration::from_millis(2);
+/// How long to wait for a follower under a bound on loss.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A process's own connection to the nodes.
 struct Connection {
@@ -165,7 +167,7 @@ impl Connection {
                 Err(_) => anyhow::bail!("fewer than four storage nodes have accepted them"),
             }
             state.publish_vdl(end);
-            syncrep::release_waiters(end);
+            shipping.release_commits(state, end).await;
             // Usually, this was the shutdown checkpoint, the server's last record.
             shipping.appender.leave(Duration::from_secs(1)).await;
             Ok(())
@@ -218,6 +220,24 @@ impl Shipping {
             appender,
             reader: wal.reader(vdl),
         })
+    }
+
+    /// Acknowledges the commits up to `end`, which is durable. A walsender that runs SQL may still have one. If the follower of a
+    /// bound on loss does not confirm them soon, they end without an acknowledgement.
+    async fn release_commits(&self, state: &SharedState, end: Lsn) {
+        let mut durability = self.appender.durability();
+        if !state.ends_waiting_commits() {
+            let confirmed = durability.wait_for(|known| known.acknowledged >= end);
+            // The outcome is read below.
+            let _ = tokio::time::timeout(FOLLOWER_TIMEOUT, confirmed).await;
+        }
+        let acknowledged = durability.borrow().acknowledged;
+        state.publish_acknowledged(acknowledged);
+        syncrep::release_waiters(acknowledged);
+        if acknowledged < end {
+            state.set_give_up_follower();
+            syncrep::terminate_waiters();
+        }
     }
 
     /// Appends what the files hold. PostgreSQL has not published the write position yet when it asks for a sync, so the

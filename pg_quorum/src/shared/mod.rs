@@ -8,6 +8,7 @@ mod clients;
 mod commit_arrivals;
 mod counters;
 mod durable;
+mod followers;
 mod free_space;
 mod log_source;
 mod page_slots;
@@ -36,7 +37,8 @@ use crate::pg::session::wait_event::WaitEvent;
 pub use clients::{Admission, ClientCounts, ClientSlot, Clients, RoleHash};
 pub use commit_arrivals::CommitArrivals;
 pub use counters::{Counters, Histogram, add};
-pub use durable::wait_until_durable;
+pub use durable::{wait_until_acknowledged, wait_until_durable};
+pub use followers::SharedFollowers;
 pub use free_space::FreeSpaceWorker;
 pub use log_source::{LogSource, Trust};
 pub use page_slots::{
@@ -85,14 +87,16 @@ pub enum WorkerSleep {
 #[repr(C, align(64))]
 pub struct SharedState {
     vdl: AtomicU64,
+    acknowledged: AtomicU64,
     indexed: AtomicU64,
-    /// Counts changes of both, and looks of the link worker that found nothing. Processes that wait for one of these
+    /// Counts changes of these three, and looks of the link worker that found nothing. Processes that wait for one of these
     /// sleep on it.
     log_generation: AtomicU32,
     log_waiters: AtomicU32,
     epoch: AtomicU64,
     link: AtomicU32,
     give_up_commits: AtomicBool,
+    give_up_follower: AtomicBool,
     quorum_lost: AtomicBool,
     storage_full: AtomicBool,
     quorum_silent: AtomicBool,
@@ -128,6 +132,7 @@ pub struct SharedState {
     pub link_message: SharedText<512>,
     pub volume: SharedText<40>,
     pub quota: SharedQuota,
+    pub followers: SharedFollowers,
     pub counters: Counters,
     pub segments: SharedSegments,
     pub clients: Clients,
@@ -181,6 +186,20 @@ impl SharedState {
     /// changes nothing, because a process that has just opened its streams knows less at first.
     pub fn publish_vdl(&self, vdl: Lsn) {
         self.vdl.fetch_max(vdl.0, Ordering::AcqRel);
+        self.wake_waiters();
+    }
+
+    /// Returns the end of the commits that may be acknowledged: the VDL, unless a bound on loss makes them wait for a follower.
+    pub fn acknowledged(&self) -> Lsn {
+        match self.is_replica() {
+            true => self.vdl(),
+            false => Lsn(self.acknowledged.load(Ordering::Acquire)),
+        }
+    }
+
+    /// Called by the process that ships WAL, after [`SharedState::publish_vdl`]. A lower value than before changes nothing.
+    pub fn publish_acknowledged(&self, end: Lsn) {
+        self.acknowledged.fetch_max(end.0, Ordering::AcqRel);
         self.wake_waiters();
     }
 
@@ -344,6 +363,16 @@ impl SharedState {
 
     pub fn set_give_up_commits(&self) {
         self.give_up_commits.store(true, Ordering::Release);
+    }
+
+    /// Whether waiting commits must end without an acknowledgement, for that reason or because a shutdown no longer waits for the
+    /// follower. In the second case, WAL still becomes durable.
+    pub fn ends_waiting_commits(&self) -> bool {
+        self.give_up_commits() || self.give_up_follower.load(Ordering::Acquire)
+    }
+
+    pub fn set_give_up_follower(&self) {
+        self.give_up_follower.store(true, Ordering::Release);
     }
 
     /// Whether the server is stopping and the link worker ships what is left.

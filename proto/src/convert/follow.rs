@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use quorum::follow::{FollowerListing, FollowerReport, FollowerState, MAX_MESSAGE_BYTES, SourceWriter};
+use quorum::follow::{
+    FollowerListing, FollowerReport, FollowerState, LossBound, MAX_MESSAGE_BYTES, SavedBound, SourceWriter,
+};
 use quorum::succession::MAX_HOST_BYTES;
 use types::{Lineage, Lsn, Replication, SourceVolume, VolumeId};
 
@@ -43,6 +45,32 @@ impl TryFrom<v1::Replication> for Replication {
             lineage: lineage_from_wire(wire.lineage)?,
             is_clone: wire.is_clone,
             forced_at: wire.forced_at_lsn.map(Lsn),
+        })
+    }
+}
+
+impl From<SavedBound> for v1::SavedBound {
+    fn from(SavedBound { number, bound }: SavedBound) -> v1::SavedBound {
+        v1::SavedBound {
+            number,
+            follower: bound.map(|bound| uuid_to_wire(bound.follower.0)),
+            max_loss_us: bound.map_or(0, |bound| microseconds(bound.max_loss)),
+        }
+    }
+}
+
+impl TryFrom<v1::SavedBound> for SavedBound {
+    type Error = WireError;
+    fn try_from(wire: v1::SavedBound) -> Result<SavedBound, WireError> {
+        let follower = wire
+            .follower
+            .map(|uuid| uuid_from_wire(&uuid, "the bound's follower"));
+        Ok(SavedBound {
+            number: wire.number,
+            bound: follower.transpose()?.map(|uuid| LossBound {
+                follower: VolumeId(uuid),
+                max_loss: Duration::from_micros(wire.max_loss_us),
+            }),
         })
     }
 }

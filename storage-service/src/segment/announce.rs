@@ -1,6 +1,5 @@
 //! Announcements of the volume's servers. They change only memory, so they do not wait for control requests.
 
-use quorum::follow::FollowerReport;
 use quorum::succession::{Announcement, Outlook};
 use quorum::{Refused, RequestContext};
 use types::ComputeId;
@@ -35,22 +34,6 @@ impl Segment {
     ) -> Result<Outlook, Box<Refused>> {
         let mut guarded = self.state.lock();
         guarded.machine.order_handover(context, successor, self.now())
-    }
-
-    /// Keeps a relay's report.
-    ///
-    /// # Errors
-    /// The refusal to reply with.
-    pub fn list_follower(
-        &self,
-        context: &RequestContext,
-        report: FollowerReport,
-        may_write: bool,
-    ) -> Result<(), Box<Refused>> {
-        let mut guarded = self.state.lock();
-        guarded
-            .machine
-            .list_follower(context, report, may_write, self.now())
     }
 
     /// Returns this segment's view of the volume's servers.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorum::Refused;
 use quorum::catch_up::Progress;
+use quorum::follow::SavedBound;
 use quorum::quota::Quota;
 use quorum::segment::{SegmentMachine, SegmentMeta};
 use quorum::slots::SlotsVersion;
@@ -24,6 +25,7 @@ pub struct ClosedSegment {
     pub slots_version: Option<SlotsVersion>,
     pub record: Option<DatabaseRecord>,
     pub quota: Option<Quota>,
+    pub loss_bound: SavedBound,
     pub scrub: ScrubProgress,
     pub log_bytes: u64,
     pub page_store_bytes: u64,
@@ -47,6 +49,7 @@ impl ClosedSegment {
                 .map(|saved| saved.version),
             record: ValueFile::open(Arc::clone(disk), dir, ValueName::Database).record(),
             quota: ValueFile::open(Arc::clone(disk), dir, ValueName::Quota).quota(),
+            loss_bound: ValueFile::open(Arc::clone(disk), dir, ValueName::LossBound).loss_bound(),
             scrub: ScrubProgress::load(&dir.join("derived")),
             log_bytes: bytes_below(&dir.join("log")),
             page_store_bytes: bytes_below(&dir.join("derived")),

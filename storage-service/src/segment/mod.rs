@@ -17,6 +17,7 @@ pub mod catch_up;
 mod closed;
 mod control;
 mod floor_file;
+mod followers;
 mod fork;
 mod join;
 mod mend_log;
@@ -137,6 +138,7 @@ pub struct Segment {
     slots: SlotsFile,
     values: [ValueFile; ValueName::ALL.len()],
     pub(crate) tasks: Arc<crate::tasks::Tasks>,
+    follower_news: followers::FollowerNews,
     pub orders: orders::Orders,
     pub archive: archive_reports::ArchiveReports,
     view: watch::Sender<LogView>,
@@ -247,6 +249,7 @@ impl Segment {
             slots,
             values,
             tasks: Arc::default(),
+            follower_news: followers::FollowerNews::default(),
             orders: orders::Orders::default(),
             archive: archive_reports::ArchiveReports::default(),
             view,

@@ -1,15 +1,18 @@
 //! This segment's copies of the volume's values (`quorum::values`).
 //!
 //! ```text
-//! configuration, statistics, database, working-set, quota    MAGIC, epoch and number of the version (little-endian), content, CRC-32C of all that
+//! configuration, statistics, database, working-set, quota, loss-bound
+//!     MAGIC, epoch and number of the version (little-endian), content, CRC-32C of all that
 //! ```
-//! Only the versions, the database record and the quota are kept in memory. While a file is damaged, the segment answers no load of it.
+//! Only the versions, the database record, the quota and the bound on loss are kept in memory. While a file is damaged, the segment
+//! answers no load of it.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorum::follow::SavedBound;
 use quorum::quota::Quota;
 use quorum::values::{DatabaseRecord, SavedValue, ValueName, ValueVersion};
 use quorum::{Refusal, Refused, RequestContext};
@@ -22,13 +25,14 @@ use crate::disk::{Disk, is_no_space};
 /// Ends with the version of the format.
 const MAGIC: &[u8] = b"PGQVALUE1";
 
-/// The file of one value. All functions but [`ValueFile::version`], [`ValueFile::record`] and those for the quota block.
+/// The file of one value. All functions but [`ValueFile::version`], [`ValueFile::record`] and those for the quota and the bound block.
 pub(crate) struct ValueFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     name: ValueName,
     record: Mutex<Option<DatabaseRecord>>,
     quota: watch::Sender<Option<Quota>>,
+    loss_bound: Mutex<SavedBound>,
     /// `None` while the file is damaged.
     version: Mutex<Option<ValueVersion>>,
     /// Held while the file is read or written.
@@ -43,6 +47,7 @@ impl ValueFile {
             name,
             record: Mutex::default(),
             quota: watch::Sender::new(None),
+            loss_bound: Mutex::default(),
             version: Mutex::new(Some(ValueVersion::NONE)),
             access: Mutex::default(),
         };
@@ -87,12 +92,19 @@ impl ValueFile {
         self.quota.subscribe()
     }
 
+    /// Returns the volume's own bound on loss, or the default. Damage to the file does not lift a bound that was read before.
+    pub fn loss_bound(&self) -> SavedBound {
+        *self.loss_bound.lock()
+    }
+
     fn remember(&self, saved: Option<&SavedValue>) {
         *self.version.lock() = saved.map(|saved| saved.version);
         if self.name == ValueName::Database {
             *self.record.lock() = saved.and_then(DatabaseRecord::of);
         } else if self.name == ValueName::Quota {
             self.quota.send_replace(saved.and_then(Quota::of));
+        } else if let (ValueName::LossBound, Some(saved)) = (self.name, saved) {
+            *self.loss_bound.lock() = SavedBound::of(saved);
         }
     }
 

@@ -3,7 +3,8 @@
 //! Messages are processed as they arrive, and many are in flight. A reply is sent whenever there is something new to
 //! report (the SCL after a sync; a promise to another writer, which ends the stream), and immediately for a message
 //! that leaves nothing waiting for the disk. Each reply also reports the progress of the index. While the index is far
-//! behind, its progress is also reported by itself, because the writer waits for it.
+//! behind, its progress is also reported by itself, because the writer waits for it. So is that of a follower for which
+//! commits wait.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,6 +43,7 @@ pub struct AppendStream {
     offered: Option<Grant>,
     view: watch::Receiver<LogView>,
     indexed: watch::Receiver<Lsn>,
+    confirmed: watch::Receiver<Lsn>,
     /// The context of the first message.
     context: RequestContext,
     /// The last acknowledgement that was sent.
@@ -80,6 +82,7 @@ impl AppendStream {
         Ok(AppendStream {
             view: open.segment.subscribe(),
             indexed: open.derived.indexed_with_room(),
+            confirmed: open.segment.watch_confirmed(),
             open,
             grant,
             offered: None,
@@ -109,6 +112,7 @@ impl AppendStream {
             biased;
             // The sender lives as long as the segment, which this stream holds.
             _ = self.view.changed() => self.on_change(),
+            Ok(()) = self.confirmed.changed() => Ok(Some(self.acknowledge())),
             Ok(()) = self.indexed.changed(), if is_index_behind => Ok(Some(self.acknowledge())),
         }
     }
@@ -260,6 +264,9 @@ impl AppendStream {
         let ack = ack_of(&self.view.borrow());
         self.told = Some(ack);
         self.told_indexed = *self.indexed.borrow_and_update();
+        self.confirmed.mark_unchanged();
+        // After the SCL, so that no record that arrived after a bound was saved is acknowledged without that bound.
+        let bound = self.open.segment.bound_report();
         AppendReply {
             scl: ack.scl.0,
             promised: ack.promised.is_some().then(|| ack.promised.into()),
@@ -267,6 +274,9 @@ impl AppendStream {
             gap: false,
             is_low_on_space: self.space.is_low(&self.open.derived, ack.scl),
             quota: self.open.quota().map(Into::into),
+            loss_bound: bound.map(|report| report.saved.into()),
+            confirmed_lsn: bound.map_or(0, |report| report.confirmed.0),
+            is_followed: self.open.segment.is_followed(),
             refused: None,
             failure: None,
             indexed_lsn: self.told_indexed.0,

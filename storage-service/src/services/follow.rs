@@ -69,6 +69,7 @@ pub(super) async fn follow_log(
         position: Lsn(request.from_lsn),
         sent: None,
     };
+    let _counted = stream.open.segment.count_follow_stream();
     stream.run().await
 }
 

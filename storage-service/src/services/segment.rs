@@ -37,11 +37,16 @@ async fn wait_started(segment: &Segment, epoch: Epoch) {
     let _ = tokio::time::timeout(START_WAIT, decided).await;
 }
 
-/// A writer that does not know shares and followers would stamp the membership again without them.
+/// A writer that does not know shares and followers would stamp the membership again without them, and would ignore a bound on loss.
 fn refuse_old_writer(segment: &Segment, knows_shares: bool) -> Result<(), Status> {
     if !knows_shares && segment.membership().is_some_and(|it| it.is_extended()) {
         return Err(Status::failed_precondition(
             "the volume has shares or followers: upgrade pg_quorum on this server",
+        ));
+    }
+    if !knows_shares && segment.loss_bound().bound.is_some() {
+        return Err(Status::failed_precondition(
+            "the volume has a bound on loss: upgrade pg_quorum on this server",
         ));
     }
     Ok(())

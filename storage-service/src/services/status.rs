@@ -74,6 +74,7 @@ fn segment_status(segments: &Segments, grant: &Grant, listed: &ListedSegment) ->
     };
     if !grant.could_read(listed.volume()) {
         (status.archive, status.record, status.quota) = (None, None, None);
+        status.loss_bound = None;
     }
     status.failing_tasks.extend(segments.tasks.failing());
     if status.message.is_empty() {
@@ -117,6 +118,7 @@ fn open_status(open: &OpenSegment) -> v1::SegmentStatus {
         archive: segment.archive.own().map(Into::into),
         record: segment.value_file(ValueName::Database).record().map(Into::into),
         quota: open.quota().map(Into::into),
+        loss_bound: (segment.loss_bound().number > 0).then(|| segment.loss_bound().into()),
         is_archive_exempt: segment.archive.is_exempt(),
         warnings: segment
             .outlook()
@@ -160,6 +162,7 @@ fn closed_status(closed: &ClosedSegment) -> v1::SegmentStatus {
     v1::SegmentStatus {
         is_closed: true,
         quota: closed.quota.map(|quota| QuotaReport { quota, size: None }.into()),
+        loss_bound: (closed.loss_bound.number > 0).then(|| closed.loss_bound.into()),
         record: closed.record.clone().map(Into::into),
         scrubbed_bytes: closed.scrub.read_bytes,
         scrub_bytes: closed.scrub.total_bytes,

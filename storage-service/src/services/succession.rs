@@ -99,8 +99,8 @@ impl Succession for SuccessionService {
         let found = self.segments.find(&context).await;
         let listed = found.and_then(|open| Ok(open.segment.list_follower(&context, report, may_write)?));
         Ok(Response::new(v1::ReportFollowerReply {
+            is_awaited: matches!(listed, Ok(true)),
             refused: listed.err().map(NoAnswer::into_refusal).transpose()?,
-            is_awaited: false,
         }))
     }
 

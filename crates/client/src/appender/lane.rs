@@ -5,6 +5,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use quorum::follow::LossBound;
 use quorum::quota::QuotaReport;
 use types::{Lsn, Share};
 
@@ -22,6 +23,9 @@ pub(super) const SLOWEST_BYTES_PER_SECOND: usize = 4 << 20;
 /// than one of the quorum can then take its place.
 const TRIAL_EVERY: u32 = 16;
 const TRIAL_MESSAGES: u32 = 2;
+
+/// Replaces [`AppendLimits::vdl_news`] for a segment from which a follower streams.
+const FOLLOWER_NEWS: Duration = Duration::from_millis(5);
 
 /// The longest latency to record: a minute, in microseconds. Latencies have three significant digits.
 const MAX_LATENCY_US: u64 = 60_000_000;
@@ -106,6 +110,10 @@ pub(super) struct Lane {
     /// The later epoch that the segment has promised.
     pub fenced: Option<Fenced>,
     pub told_vdl: Lsn,
+    /// The writer's VDL.
+    vdl: Lsn,
+    /// If a follower streams from the segment, how long a new VDL may wait for a message. Such a segment is never deferred.
+    pub follower_news: Option<Duration>,
     pub last_sent_at: Option<Instant>,
     pub last_heard_at: Option<Instant>,
     /// Set to send a message without records immediately.
@@ -145,6 +153,8 @@ impl Lane {
             membership_version: 0,
             fenced: None,
             told_vdl: Lsn::INVALID,
+            vdl: Lsn::INVALID,
+            follower_news: None,
             last_sent_at: None,
             last_heard_at: None,
             is_heartbeat_due: false,
@@ -238,13 +248,27 @@ impl Lane {
         };
     }
 
-    /// Called when the VDL has moved, which may end a deferral.
+    /// Notes whether a follower streams from the segment. If every commit waits for a follower, a new VDL is sent immediately.
+    pub fn set_followed(&mut self, is_followed: bool, bound: Option<LossBound>) {
+        let pause = bound.map_or(FOLLOWER_NEWS, |bound| bound.max_loss.min(FOLLOWER_NEWS));
+        self.follower_news = is_followed.then_some(pause);
+    }
+
+    /// Returns when the VDL is due, if a follower waits for it.
+    fn follower_news_due(&self) -> Option<Instant> {
+        let pause = self.follower_news.filter(|_| self.told_vdl < self.vdl)?;
+        Some(self.last_sent_at? + pause)
+    }
+
+    /// Called when the VDL has moved, which may end a deferral, or be news for a follower.
     pub fn on_durable(&mut self, vdl: Lsn, limits: &AppendLimits, now: Instant) {
+        self.vdl = self.vdl.max(vdl);
         let log = LogEnds {
             appended: self.appended,
             vdl,
         };
-        if self.deferred_until.is_some() && self.may_send(log, limits, now) {
+        if self.follower_news.is_some() || (self.deferred_until.is_some() && self.may_send(log, limits, now))
+        {
             self.wake();
         }
     }
@@ -365,6 +389,7 @@ impl Lane {
         let moments = [
             self.deferred_until,
             overdue,
+            self.follower_news_due(),
             self.last_sent_at.map(|at| at + pause),
         ];
         moments
@@ -382,6 +407,7 @@ impl Lane {
             .map_or(Duration::MAX, |at| now.saturating_duration_since(at));
         self.is_heartbeat_due
             || silence >= limits.heartbeat
+            || self.follower_news_due().is_some_and(|due| due <= now)
             || (silence >= limits.vdl_news && self.told_vdl < vdl)
             || (silence >= limits.vdl_news && self.state == LaneState::CatchingUp)
     }
@@ -568,6 +594,22 @@ mod tests {
         lane.on_scl(Lsn(100), now);
         lane.on_scl(Lsn(900), now);
         assert_eq!(lane.sent, Lsn(900));
+    }
+
+    #[test]
+    fn a_segment_with_a_follower_learns_a_new_vdl_within_milliseconds() {
+        let now = Instant::now();
+        let mut lane = Lane::new();
+        lane.open();
+        lane.on_scl(Lsn(100), now);
+        lane.set_followed(true, None);
+        lane.on_sent(Lsn(200), 100, now);
+        lane.on_told(Lsn(100), now);
+        assert!(!lane.wants_heartbeat(Lsn(100), &LIMITS, now + FOLLOWER_NEWS));
+        lane.on_durable(Lsn(200), &LIMITS, now);
+        assert_eq!(lane.next_look(&LIMITS, now), now + FOLLOWER_NEWS);
+        assert!(!lane.wants_heartbeat(Lsn(200), &LIMITS, now));
+        assert!(lane.wants_heartbeat(Lsn(200), &LIMITS, now + FOLLOWER_NEWS));
     }
 
     #[test]

@@ -11,7 +11,8 @@
 //! sleeps again. What a stream cannot take yet waits and is then sent as one message. A stream that falls behind the
 //! window reads from the [`WalSource`]. A segment that falls behind even that is brought up to date by its peers.
 //!
-//! `quorum::watermark` decides what is durable. This module only carries messages and does not know what a record is.
+//! `quorum::watermark` decides what is durable, and `quorum::follow::LossGate` how much of that may be acknowledged. This module only
+//! carries messages and does not know what a record is.
 
 mod addresses;
 mod feed;
@@ -29,6 +30,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use quorum::follow::{BoundReport, LossBound, LossGate};
 use quorum::quota::QuotaReport;
 use quorum::watermark::{SegmentReport, Watermarks};
 use tokio::sync::watch;
@@ -40,7 +42,7 @@ use self::members::{Link, Members};
 pub use self::source::{NoWalSource, WalBatch, WalSource, WalSourceError};
 pub use self::stats::{LatencyStats, SegmentStats};
 use self::window::Window;
-use crate::{Attachment, ConfigError, Fenced, Transport};
+use crate::{Attachment, ConfigError, Fenced, Transport, lease_clock};
 
 /// Limits for the data in flight, and for the time without a message to an idle segment.
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +68,8 @@ pub struct AppendLimits {
     pub window_bytes: usize,
     /// The longest time without a message to a segment. A starting server's lease lasts a few times as long.
     pub heartbeat: Duration,
-    /// The longest time without a message to a segment when there is a new VDL to report.
+    /// The longest time without a message to a segment when there is a new VDL to report. It is shorter for a segment from which a
+    /// follower streams.
     pub vdl_news: Duration,
 }
 
@@ -95,6 +98,8 @@ impl Default for AppendLimits {
 pub struct Durability {
     /// Everything below it is held by a write quorum. [`Lsn::INVALID`] until a write quorum has answered.
     pub vdl: Lsn,
+    /// Commits up to here may be acknowledged. It is the VDL, unless a bound on loss makes them wait for a follower.
+    pub acknowledged: Lsn,
     /// Set once and forever when the segments that have not promised a later epoch are no longer a write quorum.
     pub fenced: Option<Arc<Fenced>>,
 }
@@ -105,7 +110,7 @@ pub struct Appender {
     finder: JoinHandle<()>,
 }
 
-/// Locks are taken in this order: members, watermarks, a lane, window.
+/// Locks are taken in this order: members, watermarks, a lane, window. The gate is locked last.
 pub(crate) struct Shared {
     epoch: Epoch,
     members: watch::Sender<Members>,
@@ -119,6 +124,7 @@ pub(crate) struct Shared {
     pub transport: Transport,
     window: Mutex<Window>,
     watermarks: Mutex<Watermarks>,
+    gate: Arc<Mutex<LossGate>>,
     durability: watch::Sender<Durability>,
     /// The VDL in `durability`, for the feeds.
     vdl: AtomicU64,
@@ -142,14 +148,44 @@ impl Appender {
         limits: AppendLimits,
         transport: Transport,
     ) -> Result<Appender, ConfigError> {
+        let gate = Arc::new(Mutex::new(LossGate::new(appended_to)));
+        Appender::start_with(gate, attachment, appended_to, source, limits, transport)
+    }
+
+    /// Starts the appender that continues this one's log under a renewed epoch. It keeps the state of the bound on loss.
+    ///
+    /// # Errors
+    /// If a member's address is invalid.
+    pub fn renewed(&self, attachment: Attachment) -> Result<Appender, ConfigError> {
+        let shared = &self.shared;
+        Appender::start_with(
+            shared.gate.clone(),
+            attachment,
+            self.appended_to(),
+            shared.source.clone(),
+            shared.limits,
+            shared.transport.clone(),
+        )
+    }
+
+    fn start_with(
+        gate: Arc<Mutex<LossGate>>,
+        attachment: Attachment,
+        appended_to: Lsn,
+        source: Arc<dyn WalSource>,
+        limits: AppendLimits,
+        transport: Transport,
+    ) -> Result<Appender, ConfigError> {
         let membership = attachment.membership.clone();
         let (durability, _) = watch::channel(Durability {
             vdl: Lsn::INVALID,
+            acknowledged: Lsn::INVALID,
             fenced: None,
         });
         let shared = Arc::new(Shared {
             window: Mutex::new(Window::new(appended_to, limits.window_bytes)),
             watermarks: Mutex::new(Watermarks::new(attachment.epoch, attachment.quorum())),
+            gate,
             durability,
             vdl: AtomicU64::new(0),
             pgmrpl: AtomicU64::new(0),
@@ -199,7 +235,7 @@ impl Appender {
         self.shared.window.lock().end()
     }
 
-    /// Returns a receiver that is notified whenever more becomes durable, or the writer is fenced.
+    /// Returns a receiver that is notified whenever more becomes durable or may be acknowledged, or the writer is fenced.
     pub fn durability(&self) -> watch::Receiver<Durability> {
         self.shared.durability.subscribe()
     }
@@ -277,6 +313,11 @@ impl Appender {
             lane.quota
                 .filter(|_| lane.condition(Instant::now()).0 == LaneState::Streaming)
         }))
+    }
+
+    /// Returns the newest bound on loss that a segment has reported.
+    pub fn loss_bound(&self) -> Option<LossBound> {
+        self.shared.gate.lock().bound()
     }
 
     /// Sets the lowest read point in use. Storage keeps what is needed to read at it. It never goes down.
@@ -378,7 +419,7 @@ impl Shared {
         };
         let mut lane = link.lane.lock();
         if report.scl > lane.scl {
-            let is_late = lane.is_greeted && !is_needed;
+            let is_late = lane.is_greeted && !is_needed && lane.follower_news.is_none();
             lane.on_progress(is_late, &self.limits, now);
         }
         lane.on_scl(report.scl, now);
@@ -396,12 +437,26 @@ impl Shared {
         if let Some(vdl) = moved {
             // Two replies may race here on a multi-thread runtime. The higher VDL wins.
             self.vdl.fetch_max(vdl.0, Ordering::AcqRel);
-            self.durability.send_if_modified(|state| {
-                let is_news = state.vdl < vdl;
-                state.vdl = state.vdl.max(vdl);
-                is_news
-            });
+            self.update_gate(vdl, |gate| gate.on_durable(vdl, lease_clock));
         }
+    }
+
+    /// Must be called before [`Shared::on_report`] for the same reply.
+    fn on_bound(&self, report: BoundReport) {
+        self.update_gate(self.vdl(), |gate| gate.on_report(report, lease_clock()));
+    }
+
+    /// Publishes `vdl`, and how much may be acknowledged after `update`.
+    fn update_gate(&self, vdl: Lsn, update: impl FnOnce(&mut LossGate)) {
+        self.durability.send_if_modified(|state| {
+            let mut gate = self.gate.lock();
+            update(&mut gate);
+            let before = (state.vdl, state.acknowledged);
+            state.vdl = state.vdl.max(vdl);
+            // After a renewal, the gate knows the previous appender's VDL.
+            state.acknowledged = gate.acknowledged().min(state.vdl);
+            before != (state.vdl, state.acknowledged)
+        });
     }
 
     /// Called when a segment has promised a later epoch. It will never accept this one again. A single segment decides

@@ -9,6 +9,7 @@ use futures::StreamExt;
 use proto::convert::{optional_epoch, share_count_from_wire, share_from_wire, uuid_from_wire};
 use proto::frames::{FrameReader, MAX_FRAME_BYTES, write_frame};
 use proto::{WireError, v1};
+use quorum::follow::{BoundReport, SavedBound};
 use quorum::watermark::SegmentReport;
 use quorum::{Refusal, Refused};
 use tls::Connection;
@@ -225,6 +226,17 @@ impl Session {
         self.link.lane.lock().indexed = Lsn(reply.indexed_lsn);
         self.link.lane.lock().is_low_on_space = reply.is_low_on_space;
         self.link.lane.lock().quota = reply.quota.map(Into::into);
+        let saved = reply
+            .loss_bound
+            .map(SavedBound::try_from)
+            .transpose()
+            .map_err(malformed)?;
+        let bound = saved.and_then(|saved| saved.bound);
+        self.link.lane.lock().set_followed(reply.is_followed, bound);
+        if let Some(saved) = saved {
+            let confirmed = Lsn(reply.confirmed_lsn);
+            self.shared.on_bound(BoundReport { saved, confirmed });
+        }
         self.shared.on_report(&self.link, report, Instant::now());
         if let Some(order) = reply.order {
             let member = uuid_from_wire(&order.member, "the order's member").map_err(malformed)?;

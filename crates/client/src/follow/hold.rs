@@ -49,6 +49,8 @@ pub enum RoleError {
     Slots(#[from] SlotsError),
     #[error("could not copy the configuration: {0}")]
     Value(#[from] ValueError),
+    #[error("could not read or save the bound on loss: {0}")]
+    Bound(ValueError),
     #[error("could not get the source's log after {after}: {problem}")]
     Log { after: Lsn, problem: String },
     #[error("the source has not answered within {0:?}")]

@@ -8,6 +8,7 @@
 //! * `switchover`, `drain`: makes a follower the primary
 
 mod beside_log;
+mod bound;
 mod drain;
 mod hold;
 mod log;

@@ -10,10 +10,11 @@
 use std::time::{Duration, Instant};
 
 use quorum::QuorumSet;
-use quorum::follow::{Taker, check_switchover, demoted, promoted};
+use quorum::follow::{LossBound, Taker, check_switchover, demoted, promoted};
 use types::{Lineage, Lsn, Owner, Replication, SourceVolume};
 
 use super::beside_log::{Changes, Copy, Original};
+use super::bound::{load_bound, replace_bound};
 use super::drain::Drain;
 use super::hold::BACKLOG_BYTES;
 use super::{FollowedEvent, HeldVolume, LogFollower, RoleError};
@@ -43,6 +44,8 @@ pub struct Promotion {
     pub loss: Option<RoleError>,
     /// The replication slots that were dropped because of that.
     pub dropped_slots: Vec<String>,
+    /// The bound on loss that a switchover has carried over. It names the old primary, so commits need that volume's relay.
+    pub bound: Option<LossBound>,
 }
 
 /// A source that has named the follower as its successor.
@@ -50,6 +53,8 @@ struct Handover {
     /// With the end of its log.
     source: Attachment,
     changes: Changes,
+    /// The bound on loss for the successor.
+    bound: Option<LossBound>,
 }
 
 impl Switchover<'_> {
@@ -122,6 +127,11 @@ impl Switchover<'_> {
         let fencing = async { self.demote(&self.check().await?.0).await };
         let loss = match tokio::time::timeout(SOURCE_TIMEOUT, fencing).await {
             Ok(Ok((held, handover))) => {
+                // The old primary's region is in trouble, so commits must not wait for it.
+                let handover = Handover {
+                    bound: None,
+                    ..handover
+                };
                 match tokio::join!(self.succeed(handover, SOURCE_TIMEOUT), held.release()).0 {
                     Err(loss @ RoleError::Log { .. }) => loss,
                     outcome => return outcome,
@@ -137,6 +147,7 @@ impl Switchover<'_> {
         let drop_all =
             |slots: &mut quorum::slots::Slots| dropped_slots.extend(std::mem::take(slots).into_keys());
         update_slots(&held.attachment, 1, &self.follower.transport, drop_all).await?;
+        replace_bound(&held, None).await?;
         let lineage = held.attachment.membership.lineage(volume);
         held.settle(promoted(&held.attachment, &lineage, end, true))
             .await?;
@@ -145,6 +156,7 @@ impl Switchover<'_> {
             end,
             loss: Some(loss),
             dropped_slots,
+            bound: None,
         })
     }
 
@@ -171,7 +183,12 @@ impl Switchover<'_> {
         };
         let original = Original::connect(&held.attachment, &self.source.transport)?;
         let (nothing, role) = (Copy::default(), demoted(&held.attachment, successor));
-        let (changes, settled) = tokio::join!(original.load(&nothing), held.settle(role));
+        let taken = held.attachment.clone();
+        let (changes, saved, settled) = tokio::join!(
+            original.load(&nothing),
+            load_bound(&taken, &self.source.transport),
+            held.settle(role)
+        );
         settled?;
         (self.progress)(&format!(
             "the source has stopped at {}, and is a follower now",
@@ -180,12 +197,20 @@ impl Switchover<'_> {
         let handover = Handover {
             source: held.attachment.clone(),
             changes: changes?,
+            bound: saved?.bound.map(|bound| LossBound {
+                follower: taken.volume,
+                ..bound
+            }),
         };
         Ok((held, handover))
     }
 
     async fn succeed(&self, handover: Handover, timeout: Duration) -> Result<Promotion, RoleError> {
-        let Handover { source, changes } = handover;
+        let Handover {
+            source,
+            changes,
+            bound,
+        } = handover;
         let mut held = HeldVolume::take(self.follower, &self.owner, Taker::Relay, true).await?;
         let (lineage, end) = (source.membership.lineage(source.volume), source.vdl);
         let outcome = async {
@@ -195,6 +220,7 @@ impl Switchover<'_> {
             Copy::default()
                 .save(changes, &held.attachment, &self.follower.transport)
                 .await?;
+            replace_bound(&held, bound).await?;
             held.settle(promoted(&held.attachment, &lineage, end, false))
                 .await
         };
@@ -204,6 +230,7 @@ impl Switchover<'_> {
             end,
             loss: None,
             dropped_slots: Vec::new(),
+            bound,
         })
     }
 

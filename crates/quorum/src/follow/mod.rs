@@ -7,11 +7,16 @@
 //! * `role`: who may take a volume, and how its role changes
 //! * `lineage`: which of a source's records a follower may append
 //! * `report`: what relays tell the segments of both volumes
+//! * `bound`, `gate`: the bound on loss, and which commits wait because of it
 
+mod bound;
+mod gate;
 mod lineage;
 mod report;
 mod role;
 
+pub use bound::{BoundReport, LossBound, SavedBound};
+pub use gate::LossGate;
 pub use lineage::{Continuation, continuation};
 pub use report::{
     FollowerListing, FollowerReport, FollowerState, Followers, MAX_FOLLOWERS, MAX_MESSAGE_BYTES, SourceWriter,

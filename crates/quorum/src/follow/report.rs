@@ -148,10 +148,13 @@ impl Followers {
         });
     }
 
-    /// Returns the VDL of `follower`, if a sender that may write has reported it.
+    /// Returns the VDL of `follower`, if a sender that may write has reported it. Log above the source's last known VDL does not
+    /// count, because the follower may have diverged there.
     pub fn confirmed_vdl(&self, follower: VolumeId) -> Option<Lsn> {
         let entry = self.0.iter().find(|entry| entry.report.volume == follower)?;
-        entry.may_write.then_some(entry.report.vdl)
+        entry
+            .may_write
+            .then_some(entry.report.vdl.min(entry.report.source_vdl))
     }
 
     /// Returns the writer that the running relay of `follower` has reported.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use client::{Appender, Attachment, ConfigError, Durability, Fenced, Healer, HealingEvent, HealingProgress};
+use client::{Appender, Attachment, Durability, Fenced, Healer, HealingEvent, HealingProgress};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use types::Lsn;
@@ -25,6 +25,7 @@ use crate::link::succession::handover::{self, Handover};
 use crate::link::succession::lease::LeaseKeeper;
 use crate::link::succession::resignation::Resignation;
 use crate::link::watching::backends_rounds::BackendsRounds;
+use crate::link::watching::follower_watch::FollowerWatch;
 use crate::link::watching::lost_writes::{self, LostWrites};
 use crate::link::watching::quorum_watch::{QuorumWatch, Undurable};
 use crate::link::watching::segment_watch::SegmentWatch;
@@ -72,7 +73,6 @@ pub struct Worker {
     healer: Option<Healer>,
     durability: watch::Receiver<Durability>,
     reader: LocalWalReader,
-    wal: LocalWal,
     settings: LinkSettings,
     /// The epoch and the membership under which the server works.
     epochs: watch::Sender<Arc<Attachment>>,
@@ -82,6 +82,7 @@ pub struct Worker {
     handover: Option<Handover>,
     resignation: Resignation,
     quorum_watch: QuorumWatch,
+    follower_watch: FollowerWatch,
     segment_watch: SegmentWatch,
     zone_watch: ZoneWatch,
     backends_rounds: BackendsRounds,
@@ -104,21 +105,6 @@ pub struct Worker {
     stop_deadline: Option<Instant>,
     /// In the last turn, only the checkpointer was left to write WAL.
     was_alone: bool,
-}
-
-fn start_appender(
-    attachment: &Attachment,
-    appended_to: Lsn,
-    wal: &LocalWal,
-    settings: &LinkSettings,
-) -> Result<Appender, ConfigError> {
-    Appender::start(
-        attachment.clone(),
-        appended_to,
-        Arc::new(wal.clone()),
-        settings.limits,
-        settings.transport.clone(),
-    )
 }
 
 /// Starts healing. The server's other processes and threads learn of a membership before it is proposed, because they
@@ -157,18 +143,24 @@ impl Worker {
         let lost_writes = LostWrites::watch(layout.clone())?;
         let wal = LocalWal::new(layout, attachment.facts);
         let start = attachment.vdl;
-        let appender = start_appender(&attachment, start, &wal, &settings)?;
+        let appender = Appender::start(
+            Attachment::clone(&attachment),
+            start,
+            Arc::new(wal.clone()),
+            settings.limits,
+            settings.transport.clone(),
+        )?;
         let now = Instant::now();
         Ok(Worker {
             state,
             wakeup: eventfd::register(wakeup)?,
+            follower_watch: FollowerWatch::default(),
             segment_watch: SegmentWatch::default(),
             zone_watch: ZoneWatch::default(),
             durability: appender.durability(),
             healer: Some(start_healer(&appender, &epochs)),
             appender,
             reader: wal.reader(start),
-            wal,
             lease: LeaseKeeper::start(state, epochs.subscribe(), settings.transport.clone())?,
             handover: None,
             resignation: Resignation::default(),
@@ -306,12 +298,14 @@ impl Worker {
         });
     }
 
-    /// Publishes the VDL if it has moved, and wakes the commits below it.
+    /// Publishes the VDL if it has moved, and wakes the commits that may be acknowledged.
     fn take_durability(&mut self) {
         if !self.durability.has_changed().unwrap_or(false) {
             return;
         }
-        let vdl = self.durability.borrow_and_update().vdl;
+        let Durability {
+            vdl, acknowledged, ..
+        } = *self.durability.borrow_and_update();
         if vdl > self.state.vdl() {
             // Who has committed must not find all segments still connecting.
             if !std::mem::replace(&mut self.has_advanced, true) {
@@ -319,10 +313,14 @@ impl Worker {
             }
             self.state.publish_vdl(vdl);
             let arrivals = self.state.commit_arrivals.count();
-            let sessions = syncrep::release_waiters(vdl) as u32;
+            let sessions = self.release_commits(acknowledged);
             let now = Instant::now();
             self.durable_at = now;
-            if let Some(batch) = self.in_flight.front().filter(|_| sessions > 0) {
+            if let Some(batch) = self
+                .in_flight
+                .front()
+                .filter(|_| sessions > 0 && acknowledged == vdl)
+            {
                 let latency = now.saturating_duration_since(batch.since);
                 self.commit_delay.on_released(arrivals, sessions, latency, now);
             }
@@ -334,7 +332,18 @@ impl Worker {
                 self.backpressure.note_latency(latency);
                 self.in_flight.pop_front();
             }
+        } else {
+            self.release_commits(acknowledged);
         }
+    }
+
+    /// Returns how many sessions were woken.
+    fn release_commits(&self, acknowledged: Lsn) -> u32 {
+        if acknowledged <= self.state.acknowledged() {
+            return 0;
+        }
+        self.state.publish_acknowledged(acknowledged);
+        syncrep::release_waiters(acknowledged) as u32
     }
 
     /// Takes back the segments that a contender has got. If the contender has the volume, returns it instead. What the
@@ -369,7 +378,7 @@ impl Worker {
             renewed.vdl,
             self.state.vdl()
         );
-        self.appender = start_appender(&renewed, end, &self.wal, &self.settings)?;
+        self.appender = self.appender.renewed(renewed.clone())?;
         self.durability = self.appender.durability();
         self.state.set_epoch(renewed.epoch.number);
         pgrx::log!(
@@ -408,6 +417,8 @@ impl Worker {
         });
         self.quorum_watch
             .look(self.state, || self.appender.stats(), heard, undurable, now);
+        self.follower_watch
+            .look(self.state, self.appender.loss_bound(), now);
     }
 
     fn publish_status(&mut self) {
@@ -450,7 +461,13 @@ impl Worker {
             );
             self.state.set_give_up_commits();
         }
-        if self.state.give_up_commits() {
+        if self.follower_watch.is_stalled() && !self.state.ends_waiting_commits() {
+            pgrx::warning!(
+                "pg_quorum: the shutdown does not wait for the follower; waiting commits end without an acknowledgement"
+            );
+            self.state.set_give_up_follower();
+        }
+        if self.state.ends_waiting_commits() {
             syncrep::terminate_waiters();
         }
         let sessions = server::sessions();

@@ -177,6 +177,7 @@ impl Candidacy {
     fn follow_writer(&mut self) {
         let servers = self.announcer.outlooks().servers(lease_clock());
         self.state.succession.publish_servers(&servers);
+        self.state.publish_followers(self.announcer.outlooks());
         let writer = servers.iter().find(|server| !server.is_replica());
         self.upstream.look(self.state, writer);
         let Some(writer) = writer else {

@@ -180,6 +180,7 @@ impl LeaseThread {
         shared.publish_lease_end(lease_end);
         region::publish_role(self.state, outlooks);
         shared.publish_servers(&servers);
+        self.state.publish_followers(outlooks);
         if !outlooks.followers(now).is_empty() {
             shared.note_follower();
         }

@@ -3,6 +3,7 @@
 pub mod archive_watch;
 pub mod backends_rounds;
 pub mod credential_watch;
+pub mod follower_watch;
 pub mod lost_writes;
 pub mod quorum_watch;
 pub mod segment_watch;

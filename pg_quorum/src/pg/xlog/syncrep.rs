@@ -1,4 +1,4 @@
-//! The queue in which commits wait (syncrep.c, 15.18): its position is the VDL.
+//! The queue in which commits wait (syncrep.c, 15.18): its position is the VDL, or a lower one under a bound on loss.
 
 use pgrx::pg_sys;
 use types::Lsn;
