@@ -4,11 +4,15 @@
 //! before the first worker connects, and before the first command on a subscription, all subscriptions are *detached*: they
 //! are disabled and lose their slot's name. The same transaction creates a replication origin that is named after the
 //! cluster. It records in the volume that later subscriptions are the clone's own.
+//!
+//! After a promotion with loss, publishers have discarded changes that the volume lacks. Its subscriptions are disabled in the same way, but keep
+//! their slots.
 
 use std::ffi::{CString, c_int};
 
 use pgrx::pg_sys::{self, Oid};
 use pgrx::{Spi, pg_guard};
+use types::Lsn;
 
 use crate::pg::server;
 use crate::pg::session::nodes::text;
@@ -18,6 +22,15 @@ use crate::pg::version::Subscription;
 const CATALOG: Oid = Oid::from_u32(6100);
 /// Has no operator and no function, which the search path could replace.
 const DETACH: &str = "UPDATE pg_catalog.pg_subscription SET subenabled = false, subslotname = NULL";
+const DISABLE: &str = "UPDATE pg_catalog.pg_subscription SET subenabled = false";
+
+/// A reason to stop all subscriptions once.
+#[derive(Clone, Copy)]
+enum Break {
+    Clone,
+    /// A promotion with loss at this position.
+    Promotion(Lsn),
+}
 
 unsafe extern "C-unwind" {
     /// `worker_internal.h` 15.18.
@@ -29,8 +42,8 @@ unsafe extern "C-unwind" {
 /// Runs before CREATE, ALTER and DROP SUBSCRIPTION, in their transaction.
 pub fn before_command() {
     // SAFETY: a plain variable. In a read-only transaction, the command is about to fail.
-    if !unsafe { pg_sys::XactReadOnly } && is_clone() {
-        detach_once();
+    if !unsafe { pg_sys::XactReadOnly } {
+        breaks().into_iter().for_each(stop_once);
     }
 }
 
@@ -41,7 +54,8 @@ pub fn before_command() {
 /// `ApplyWorkerMain` and `LogicalRepSyncTableStart` (15.18).
 #[pg_guard]
 pub unsafe extern "C-unwind" fn before_worker_connects() {
-    if !is_clone() {
+    let breaks = breaks();
+    if breaks.is_empty() {
         return;
     }
     // SAFETY: guaranteed by the caller. The worker's strings outlive the transaction, and its memory context is restored.
@@ -51,7 +65,7 @@ pub unsafe extern "C-unwind" fn before_worker_connects() {
         // `default_transaction_read_only` does not apply to the worker's own changes either.
         pg_sys::XactReadOnly = false;
         pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
-        detach_once();
+        breaks.into_iter().for_each(stop_once);
         // Another process may have detached the subscription after this worker read it.
         let known = &*MySubscription;
         let current = pg_sys::ffi::pg_guard_ffi_boundary(|| GetSubscription(known.oid, true));
@@ -69,19 +83,49 @@ pub unsafe extern "C-unwind" fn before_worker_connects() {
     }
 }
 
-fn is_clone() -> bool {
-    match pgdata::load_attachment(&server::data_directory()) {
-        Ok(Some(attachment)) => quorum::fork::is_clone(attachment.volume, &attachment.history),
+/// Returns the breaks in the volume's past that subscriptions must not pass.
+fn breaks() -> Vec<Break> {
+    let attachment = match pgdata::load_attachment(&server::data_directory()) {
+        Ok(Some(attachment)) => attachment,
         Ok(None) => pgrx::error!("could not determine whether the volume is a clone: attach.json is missing"),
         Err(error) => pgrx::error!("could not determine whether the volume is a clone: {error}"),
-    }
+    };
+    // A follower begins as a restore, so its history does not tell.
+    let (is_clone, forced_at) = match &attachment.membership.replication {
+        // Subscriptions may have been created in another region since an earlier promotion.
+        Some(known) => (
+            known.is_clone,
+            known.forced_at.filter(|lsn| *lsn == known.lineage.since()),
+        ),
+        None => (
+            quorum::fork::is_clone(attachment.volume, &attachment.history),
+            None,
+        ),
+    };
+    let cloned = is_clone.then_some(Break::Clone);
+    cloned
+        .into_iter()
+        .chain(forced_at.map(Break::Promotion))
+        .collect()
 }
 
-/// Detaches all subscriptions in the current transaction, unless that has been done in this volume.
-fn detach_once() {
+/// Stops all subscriptions in the current transaction, unless that has been done for this break.
+fn stop_once(cause: Break) {
     // SAFETY: reads shared memory.
     let cluster = unsafe { pg_sys::GetSystemIdentifier() };
-    let origin = CString::new(format!("pg_quorum_clone_{cluster}")).expect("a name without zeros");
+    let (origin, update, message) = match cause {
+        Break::Clone => (
+            format!("pg_quorum_clone_{cluster}"),
+            DETACH,
+            "this volume is a clone: disabling inherited subscriptions and removing their slot names",
+        ),
+        Break::Promotion(lsn) => (
+            format!("pg_quorum_promotion_{cluster}_{:X}", lsn.0),
+            DISABLE,
+            "this volume was promoted, and may have lost commits: disabling subscriptions",
+        ),
+    };
+    let origin = CString::new(origin).expect("a name without zeros");
     // SAFETY: in a transaction, with a C string.
     let is_done = || unsafe { pg_sys::replorigin_by_name(origin.as_ptr(), true) } != 0;
     if is_done() {
@@ -102,14 +146,12 @@ fn detach_once() {
             Oid::from_u32(pg_sys::BOOTSTRAP_SUPERUSERID),
             security | pg_sys::SECURITY_LOCAL_USERID_CHANGE as c_int,
         );
-        if let Err(error) = Spi::run(DETACH) {
-            pgrx::error!("could not disable the subscriptions that this clone has inherited: {error}");
+        if let Err(error) = Spi::run(update) {
+            pgrx::error!("could not disable the subscriptions that this volume has inherited: {error}");
         }
         pg_sys::SetUserIdAndSecContext(user, security);
         pg_sys::replorigin_create(origin.as_ptr());
         pg_sys::CommandCounterIncrement();
     }
-    pgrx::log!(
-        "pg_quorum: this volume is a clone: disabling inherited subscriptions and removing their slot names"
-    );
+    pgrx::log!("pg_quorum: {message}");
 }
