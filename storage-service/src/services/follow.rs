@@ -86,7 +86,10 @@ impl FollowStream {
                 });
                 let run = match read.await? {
                     Ok(Some(run)) => run,
-                    Err(error) if error.kind() == ErrorKind::NotFound => return Err(self.trimmed()),
+                    Err(error) if error.kind() == ErrorKind::NotFound => {
+                        self.send_archived(self.context.volume).await?;
+                        continue;
+                    }
                     Ok(None) => {
                         return Err(Status::invalid_argument(format!("no record ends at {from}")).into());
                     }
@@ -141,10 +144,5 @@ impl FollowStream {
         sending
             .await
             .map_err(|_| Status::cancelled("the stream is not read").into())
-    }
-
-    fn trimmed(&self) -> NoAnswer {
-        let message = format!("no longer has the log after {}", self.position);
-        Refused::plain(Refusal::OutOfRange, message).into()
     }
 }

@@ -8,6 +8,7 @@ mod append_stream;
 mod clone;
 mod copy_pace;
 mod follow;
+mod follow_archive;
 mod health;
 mod hold;
 mod name_locks;

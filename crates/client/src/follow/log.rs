@@ -63,6 +63,7 @@ impl LogFollower {
         let task = Task {
             config,
             position: AtomicU64::new(from.0),
+            delays: AtomicU64::new(0),
             events: sender,
         };
         LogFollower {
@@ -88,6 +89,8 @@ struct Task {
     config: ClientConfig,
     /// The end of the last batch.
     position: AtomicU64,
+    /// The number of chunks in which a voter has said that it is still waiting for its archive.
+    delays: AtomicU64,
     events: mpsc::Sender<FollowedEvent>,
 }
 
@@ -194,6 +197,9 @@ impl Task {
                     "records from {previous_end} to {end} do not follow {position}"
                 )));
             }
+            if batch.is_none() && position < offered.end {
+                self.delays.fetch_add(1, Ordering::Relaxed);
+            }
             // The position moves together with the event, because this wait may be canceled.
             if let Ok(permit) = self.events.reserve().await {
                 self.position.store(
@@ -209,9 +215,10 @@ impl Task {
     async fn until_others_are_ahead(&self, voters: &[Voter<'_>]) {
         let mut known = Lsn::INVALID;
         loop {
-            let position = self.position();
+            let activity = || (self.position(), self.delays.load(Ordering::Relaxed));
+            let (position, delays) = activity();
             tokio::time::sleep(IDLE_CHECK).await;
-            if self.position() != position || self.events.capacity() < QUEUED_EVENTS {
+            if activity() != (position, delays) || self.events.capacity() < QUEUED_EVENTS {
                 continue;
             }
             if known > position {
