@@ -118,6 +118,10 @@ impl Regions {
                 regions.expose(region, node.port);
             }
         }
+        for (own, of) in [(EAST, EAST), (EAST, WEST), (WEST, EAST), (WEST, WEST)] {
+            let mut note = regions[of].cluster.quorumctl();
+            capture(regions[own].place(&mut note).args(["pki", "use"])).expect("note the credentials");
+        }
         let writer = regions[EAST].cluster.server.clone();
         regions[EAST].cluster.make_cluster();
         let follows = Settings::default().with("primary_conninfo", writer.uri());
@@ -210,9 +214,11 @@ impl Region {
             .env("XDG_CONFIG_HOME", self.cluster.layout.sockets())
     }
 
-    /// Returns `quorumctl` for its nodes, with these words.
+    /// Returns `quorumctl` for its nodes, with these words. It finds the credentials for both regions by itself.
     pub fn command(&self, arguments: &str) -> Command {
-        let mut command = self.cluster.quorumctl();
+        let server = &self.cluster.server;
+        let mut command = server.account.command(server.binaries.quorumctl());
+        command.arg("--nodes").arg(self.nodes());
         self.place(&mut command).args(arguments.split_whitespace());
         command
     }
@@ -300,6 +306,12 @@ impl Region {
         server
             .configure(&self.cluster.settings(port))
             .expect("write postgresql.conf");
+        let volume = self.status()["volume"].as_str().unwrap_or_default().to_owned();
+        let token = self.cluster.layout.pki().join(format!("volume-{volume}.token"));
+        if token.exists() {
+            let own = Settings::default().with("pg_quorum.token_file", token.display());
+            server.configure(&own).expect("write postgresql.conf");
+        }
         server
     }
 

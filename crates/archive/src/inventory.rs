@@ -116,6 +116,11 @@ impl Inventory {
         missing
     }
 
+    /// Whether all WAL in `wanted` is archived.
+    pub fn has_wal(&self, wanted: Range<Lsn>) -> bool {
+        self.missing(wanted).is_empty()
+    }
+
     pub(crate) fn check_wal(&self, wanted: Range<Lsn>) -> Result<()> {
         self.missing(wanted)
             .into_iter()

@@ -33,7 +33,7 @@ pub struct Deleted {
 }
 
 /// Deletes all segments of a volume, including those that are not members. If a lease has not ended, this waits to see
-/// whether it is renewed.
+/// whether it is renewed. A follower's lease is that of its relay, and does not count.
 ///
 /// # Errors
 /// See [`DeleteError`].
@@ -50,8 +50,14 @@ pub async fn delete_volume(config: &ClientConfig, volume: VolumeId) -> Result<De
             .map(|report| report.address.clone())
             .collect();
     }
-    let reports = probe_after_leases(&config).await?;
-    if let Some((_, owner)) = longest_lease(&reports) {
+    let is_follower = located
+        .as_ref()
+        .is_ok_and(|located| located.membership.source().is_some());
+    let reports = match is_follower {
+        true => probe(&config).await?,
+        false => probe_after_leases(&config).await?,
+    };
+    if let Some((_, owner)) = longest_lease(&reports).filter(|_| !is_follower) {
         return Err(DeleteError::OwnerAlive(owner.clone()));
     }
     let mut places = BTreeMap::new();

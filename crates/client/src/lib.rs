@@ -76,7 +76,8 @@ pub use appender::{
 };
 pub use archive_watch::ArchiveWatch;
 pub use clone::{
-    CloneError, Cloned, NewClone, clone_volume, clone_volume_without_archive, new_system_identifier,
+    CloneError, CloneIdentity, Cloned, NewClone, clone_volume, clone_volume_as, clone_volume_without_archive,
+    new_system_identifier,
 };
 pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use copies::{Copies, is_complete_copy};

@@ -142,7 +142,10 @@ fn run(cli: &Cli) -> Result<bool> {
         .context("could not start the runtime")?;
     runtime.block_on(async {
         if let Some(volume) = &cli.volume
-            && !matches!(cli.command, Command::Database(_))
+            && !matches!(
+                cli.command,
+                Command::Database(_) | Command::Follower(follower::FollowerCommand::Rejoin(_))
+            )
         {
             // An archived volume may no longer be on any node.
             let found = match cli.command.source().filter(|source| source.is_named()) {
@@ -168,7 +171,7 @@ fn run(cli: &Cli) -> Result<bool> {
             Command::Doctor(command) => doctor::run(&context, command).await,
             Command::Pki(command) => pki::run(&context, command),
             Command::Failover(command) => failover::run(&context, command).await,
-            Command::Follower(command) => follower::run(&context, command).await,
+            Command::Follower(command) => follower::run(&context, command, cli.volume.as_deref()).await,
             Command::Completions { shell } => print_completions(*shell).map(|()| true),
             Command::ManPages { directory } => write_man_pages(directory).map(|()| true),
         }

@@ -56,14 +56,25 @@ pub fn all(token: &Path) -> Vec<PathBuf> {
 /// # Errors
 /// `token` is not in the directory of the authority, or the user may not use its key.
 pub fn issue(token: &TokenFile) -> Result<TokenFile> {
-    let volume = VolumeId::random();
+    find_or_issue(token, VolumeId::random())
+}
+
+/// Returns the file for `volume` beside `token`, and issues it in the same way if there is none.
+///
+/// # Errors
+/// As for [`issue`].
+pub fn find_or_issue(token: &TokenFile, volume: VolumeId) -> Result<TokenFile> {
+    let file = TokenFile::new(path(token.path(), volume));
+    if file.path().exists() {
+        return Ok(file);
+    }
     let claims = Claims {
         volume,
         role: Role::Compute,
         ..token.claims()?
     };
     issue_token(&directory(token.path()), &format!("{PREFIX}{volume}"), &claims)?;
-    Ok(TokenFile::new(path(token.path(), volume)))
+    Ok(file)
 }
 
 /// Issues a token with which the restore of `new` may read `original`.

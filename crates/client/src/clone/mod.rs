@@ -19,7 +19,7 @@ use quorum::fork::{Fork, ForkError, Offer};
 use quorum::shares::is_enough_for_new_volume;
 use token::TokenFile;
 use tokio::time::timeout;
-use types::{Epoch, Lsn, Membership, SegmentId, SegmentMember, VolumeId, VolumeName};
+use types::{Epoch, Lsn, Membership, Replication, SegmentId, SegmentMember, VolumeId, VolumeName};
 use wal::WalLayout;
 
 use self::call::CloneCall;
@@ -39,6 +39,23 @@ pub struct NewClone {
     pub until: Option<Lsn>,
     /// Permits writing to the new volume.
     pub token: Option<TokenFile>,
+}
+
+/// The cluster and the role of a clone.
+#[derive(Clone, Debug)]
+pub struct CloneIdentity {
+    /// Only a follower may have that of its original.
+    pub system_identifier: u64,
+    pub replication: Option<Replication>,
+}
+
+impl CloneIdentity {
+    fn random() -> CloneIdentity {
+        CloneIdentity {
+            system_identifier: new_system_identifier(),
+            replication: None,
+        }
+    }
 }
 
 /// A clone that servers can attach to.
@@ -78,7 +95,19 @@ fn lines(problems: &[String]) -> String {
 /// # Errors
 /// See [`CloneError`]. Nothing of the clone remains on the nodes that answer.
 pub async fn clone_volume(config: &ClientConfig, new: &NewClone) -> Result<Cloned, CloneError> {
-    clone(config, new, false).await
+    clone_volume_as(config, new, CloneIdentity::random()).await
+}
+
+/// Like [`clone_volume`], for a clone whose identity is given. If it has a role, all nodes must know followers.
+///
+/// # Errors
+/// See [`CloneError`].
+pub async fn clone_volume_as(
+    config: &ClientConfig,
+    new: &NewClone,
+    identity: CloneIdentity,
+) -> Result<Cloned, CloneError> {
+    clone(config, new, identity, false).await
 }
 
 /// Like [`clone_volume`], for a clone that the nodes never archive. Nodes of release 0.1.0 ignore that.
@@ -89,10 +118,15 @@ pub async fn clone_volume_without_archive(
     config: &ClientConfig,
     new: &NewClone,
 ) -> Result<Cloned, CloneError> {
-    clone(config, new, true).await
+    clone(config, new, CloneIdentity::random(), true).await
 }
 
-async fn clone(config: &ClientConfig, new: &NewClone, is_archive_exempt: bool) -> Result<Cloned, CloneError> {
+async fn clone(
+    config: &ClientConfig,
+    new: &NewClone,
+    identity: CloneIdentity,
+    is_archive_exempt: bool,
+) -> Result<Cloned, CloneError> {
     let located = locate(config, None, None, WaitFor::Most).await?;
     let mut membership = located.membership.clone();
     for (address, status) in located.holders() {
@@ -107,14 +141,17 @@ async fn clone(config: &ClientConfig, new: &NewClone, is_archive_exempt: bool) -
         until: new
             .until
             .map(|until| facts.map_or(until, |facts| WalLayout::new(&facts).end_of_records_below(until))),
-        system_identifier: new_system_identifier(),
+        system_identifier: identity.system_identifier,
         is_archive_exempt,
         offers: Vec::new(),
         calls: Vec::new(),
         problems: Vec::new(),
     };
     match cloning.collect_offers(membership).await {
-        Ok(fork) => cloning.complete(&fork).await,
+        Ok(mut fork) => {
+            fork.membership.replication = identity.replication.map(Box::new);
+            cloning.complete(&fork).await
+        }
         Err(reason) => Err(CloneError::NoFork {
             reason,
             problems: cloning.problems,

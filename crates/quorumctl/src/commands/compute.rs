@@ -9,6 +9,7 @@ use client::{LocateError, StateError, control_file};
 use pgdata::{AuthMethod, Inheritance, NewDirectory};
 use serde::Serialize;
 
+use super::follower::guards::source_of;
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
 
@@ -80,6 +81,11 @@ async fn make(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
     let mut new = new_directory(invocation, &create.directory).await?;
     new.force = create.force;
     let identity = new.create(inheritance(invocation, &create.directory).await?.as_ref())?;
+    if let Some(source) = source_of(&invocation.config()?).await {
+        eprintln!(
+            "quorumctl: the volume follows volume {source}, so this server starts only after a switchover or a promotion; quorumctl replica create makes one that starts now"
+        );
+    }
     let created = Created {
         pgdata: new.pgdata,
         volume: new.volume.volume.to_string(),

@@ -11,6 +11,7 @@ use token::TokenFile;
 use types::{PgMajor, VolumeId, VolumeName};
 
 use super::compute::{DirectoryFlags, inheritance, new_directory};
+use super::follower::guards::{refuse_follower, warn_of_followers};
 use crate::invocation::Invocation;
 use crate::output::{ask, bytes, print_json, print_text};
 use crate::upgrade::{Effort, Programs, Upgrade};
@@ -70,6 +71,13 @@ pub async fn run(invocation: &Invocation<'_>, flags: &UpgradeFlags) -> Result<bo
         let effort = rehearsal.rehearse().await?;
         return print(invocation, &rehearsal, flags, &effort).map(|()| true);
     }
+    let config = invocation.config()?;
+    refuse_follower(
+        &config,
+        "upgrade the primary, and create a follower of the new volume",
+    )
+    .await?;
+    warn_of_followers(&config, "create a follower of the new volume").await;
     let real = plan(invocation, flags, flags.new_token.as_deref(), "--new-token").await?;
     let stop_command = stop_command(&real, flags).await?;
     if stop_command.is_some() {

@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde_json::json;
 use types::{Lsn, ShareCount, VolumeId, VolumeName};
 
+use super::follower::guards::warn_of_followers;
 use super::quota::QuotaFlag;
 use super::shares::{ArchiveFlag, CONSEQUENCES};
 use crate::invocation::Invocation;
@@ -182,6 +183,7 @@ pub async fn delete(invocation: &Invocation<'_>, delete: &Delete) -> Result<bool
             VolumeList::query(&config).await?
         );
     };
+    warn_of_followers(&config, "promote or delete it").await;
     if !delete.yes {
         confirm(volume)?;
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use types::{Lsn, Share};
 
 use super::Snapshot;
-use super::make::fill_root;
+use super::make::{fill_root, log_needed_for};
 use crate::derived::background::cleanup::{DELETIONS_PER_BATCH, END_OF_KEYS};
 use crate::derived::content::import::{
     COPY_PREFIX, current_store, io_error, make_directory, replace_current, sync_directory,
@@ -52,6 +52,18 @@ impl OpenSnapshot {
     /// The store fails.
     pub fn place(&self) -> Result<Snapshot, DerivedError> {
         Snapshot::of(self.0.view().as_ref())
+    }
+
+    /// Returns the end of the record after which a replica needs the log, because it replays from the last checkpoint.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn replica_log_from(&self) -> Result<Lsn, DerivedError> {
+        let view = self.0.view();
+        let (base, state) = recover(view.as_ref())?;
+        let mark = state.mark_at_or_below(state.applied);
+        let redo = mark.map_or(state.applied, |mark| mark.checkpoint.checkpoint.redo);
+        log_needed_for(view.as_ref(), &base, state.applied, redo)
     }
 
     /// Fills the new directory `root` with the same snapshot.
@@ -107,12 +119,16 @@ impl OpenSnapshot {
     /// Durably makes this the store of a clone that forks at `lsn`. Returns the start of the WAL segment in which a replica
     /// would begin to replay, as of the persisted position. The log is needed from there on.
     ///
+    /// With the same system identifier, it is a follower's store. That is not a clone, and keeps the locations of tablespaces.
+    ///
     /// # Errors
     /// The store fails.
     pub fn fork(self, lsn: Lsn, system_identifier: u64) -> Result<Lsn, DerivedError> {
         let (mut base, state) = recover(self.0.view().as_ref())?;
-        base.facts.system_identifier = system_identifier;
-        base.forked_at = Some(lsn);
+        if base.facts.system_identifier != system_identifier {
+            base.facts.system_identifier = system_identifier;
+            base.forked_at = Some(lsn);
+        }
         base.persist(self.0.as_ref())?;
         let mark = state.mark_at_or_below(state.applied);
         let redo = mark.map_or(Lsn::INVALID, |mark| mark.checkpoint.checkpoint.redo);

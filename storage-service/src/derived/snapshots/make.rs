@@ -50,21 +50,30 @@ impl Snapshot {
     pub(super) fn of(view: &dyn StoreView) -> Result<Snapshot, DerivedError> {
         let (base, state) = recover(view)?;
         let applied = state.applied;
-        let segment_bytes = u64::from(base.facts.wal_segment_bytes);
-        let boundary = MetaKey::SegmentBoundary(applied.0 / segment_bytes).to_bytes();
-        let log_from = match view.newest(Space::Meta, &boundary, applied)? {
-            Some((_, value)) => decode(&value)?
-                .and_then(|value| value[..].try_into().ok())
-                .map(|bytes| Lsn(u64::from_le_bytes(bytes)))
-                .ok_or_else(|| DerivedError::Damaged("the start of a WAL segment".to_owned()))?,
-            None if applied.0.is_multiple_of(segment_bytes) => applied,
-            None => base.begin(),
-        };
         Ok(Snapshot {
             base,
             applied,
-            log_from,
+            log_from: log_needed_for(view, &base, applied, applied)?,
         })
+    }
+}
+
+/// Returns the end of the record after which the log is needed to rebuild the WAL segment that contains `lsn`.
+pub(super) fn log_needed_for(
+    view: &dyn StoreView,
+    base: &ImportedBase,
+    applied: Lsn,
+    lsn: Lsn,
+) -> Result<Lsn, DerivedError> {
+    let segment_bytes = u64::from(base.facts.wal_segment_bytes);
+    let boundary = MetaKey::SegmentBoundary(lsn.0 / segment_bytes).to_bytes();
+    match view.newest(Space::Meta, &boundary, applied)? {
+        Some((_, value)) => decode(&value)?
+            .and_then(|value| value[..].try_into().ok())
+            .map(|bytes| Lsn(u64::from_le_bytes(bytes)))
+            .ok_or_else(|| DerivedError::Damaged("the start of a WAL segment".to_owned())),
+        None if lsn == applied && applied.0.is_multiple_of(segment_bytes) => Ok(applied),
+        None => Ok(base.begin()),
     }
 }
 

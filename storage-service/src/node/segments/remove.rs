@@ -30,6 +30,11 @@ impl Removal {
             .assignment
             .as_ref()
             .map(|assignment| assignment.membership.rank());
+        // Its lease is that of a relay, which takes every follower that it finds.
+        let is_follower = meta
+            .assignment
+            .as_ref()
+            .is_some_and(|assignment| assignment.membership.source().is_some());
         let (reason, why) = match self {
             Removal::Retired { epoch, .. } if meta.promised > epoch => {
                 (Refusal::LowerEpoch, "it has promised a higher epoch")
@@ -40,7 +45,9 @@ impl Removal {
             } if rank > Some((epoch, membership_version)) => {
                 (Refusal::Membership, "it has a newer membership")
             }
-            Removal::Deleted if !lease_remaining.is_zero() => (Refusal::OwnerAlive, "its writer is alive"),
+            Removal::Deleted if !lease_remaining.is_zero() && !is_follower => {
+                (Refusal::OwnerAlive, "its writer is alive")
+            }
             Removal::Unfinished if meta.base.is_some() => (Refusal::OtherStart, "it has content"),
             Removal::Unassigned if rank.is_some() => (Refusal::Membership, "it has a membership"),
             Removal::Retired { .. } | Removal::Deleted | Removal::Unfinished | Removal::Unassigned => {

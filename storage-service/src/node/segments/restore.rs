@@ -9,6 +9,8 @@
 //! clone does. A request only selects among the archives in the node's settings.
 //!
 //! A snapshot may be wider than the member's share. The store is narrowed before it is opened, so the log adds only that share's pages.
+//!
+//! A restore that keeps the system identifier is a follower's. Its replicas cannot request a checkpoint, so it also gets the log since the last one.
 
 use std::io;
 use std::path::Path;
@@ -46,6 +48,9 @@ struct Progress {
     snapshot: SnapshotName,
     /// Set when all files are there, and the log ends here.
     fetched: Option<Lsn>,
+    /// In a follower: where the log begins. Set while all files are there, and have been opened but not changed.
+    #[serde(default)]
+    log_from: Option<Lsn>,
 }
 
 impl Segments {
@@ -101,11 +106,17 @@ impl Segments {
             .saturating_add(request.end.bytes_since(snapshot.log_from));
         let mut progress = block_in_place(|| self.begin_restore(dir, request, snapshot, needed_bytes))?;
         let report = |bytes| fetched_bytes.store(bytes, Ordering::Relaxed);
-        archive
-            .fetch_files(&manifest, &dir.join(FILES), &report)
-            .await
-            .map_err(failed)?;
-        let range = snapshot.log_from..request.end;
+        if progress.log_from.is_none() {
+            archive
+                .fetch_files(&manifest, &dir.join(FILES), &report)
+                .await
+                .map_err(failed)?;
+            if request.system_identifier == archive.identity.facts.system_identifier {
+                progress.log_from = Some(self.log_from_for_replicas(dir, &archive, snapshot).await?);
+                block_in_place(|| self.save_progress(dir, &progress)).map_err(disk)?;
+            }
+        }
+        let range = progress.log_from.unwrap_or(snapshot.log_from)..request.end;
         let log = block_in_place(|| RestoredLog::open(self, dir, progress.segment, &archive.identity, range))
             .map_err(disk)?;
         log.fill(&archive, &|lsn| {
@@ -129,6 +140,28 @@ impl Segments {
         progress.fetched = Some(request.end);
         block_in_place(|| self.save_progress(dir, &progress)).map_err(disk)?;
         Ok(progress.segment)
+    }
+
+    /// Returns where the log of the snapshot's last checkpoint begins, or else the snapshot's own if the archive lacks that.
+    async fn log_from_for_replicas(
+        &self,
+        dir: &Path,
+        archive: &VolumeArchive,
+        snapshot: SnapshotName,
+    ) -> Result<Lsn, NoAnswer> {
+        let wanted = block_in_place(|| {
+            OpenSnapshot::adopt(&dir.join(FILES), &dir.join(DERIVED), &self.config.derived)?
+                .replica_log_from()
+        });
+        let wanted = wanted.map_err(|error| self.disk_failure(&io::Error::other(error)))?;
+        let inventory = archive
+            .inventory()
+            .await
+            .map_err(|error| self.archive_failure(&error))?;
+        Ok(match inventory.has_wal(wanted..snapshot.log_from) {
+            true => wanted.min(snapshot.log_from),
+            false => snapshot.log_from,
+        })
     }
 
     async fn open_archive(&self, request: &RestoreRequest) -> Result<VolumeArchive, NoAnswer> {
@@ -158,7 +191,7 @@ impl Segments {
         Err(self.refuse(Refusal::NotMember, &lack))
     }
 
-    /// Keeps what an earlier call has fetched of the same snapshot, unless it has been opened.
+    /// Keeps what an earlier call has fetched of the same snapshot, unless it may have been changed.
     fn begin_restore(
         &self,
         dir: &Path,
@@ -167,19 +200,19 @@ impl Segments {
         needed_bytes: u64,
     ) -> Result<Progress, NoAnswer> {
         let (original, disk) = (request.original, |error| self.disk_failure(&error));
-        let segment = match self.dir.read_json::<Progress>(&dir.join(PROGRESS_FILE)) {
+        let (segment, log_from) = match self.dir.read_json::<Progress>(&dir.join(PROGRESS_FILE)) {
             Some(earlier)
                 if (earlier.original, earlier.snapshot) == (original, snapshot)
-                    && !dir.join(DERIVED).exists() =>
+                    && (earlier.log_from.is_some() || !dir.join(DERIVED).exists()) =>
             {
-                earlier.segment
+                (earlier.segment, earlier.log_from)
             }
             _ => {
                 discard(dir).map_err(disk)?;
                 self.check_segment_limit(needed_bytes)?;
                 self.check_room(needed_bytes)?;
                 self.disk().create_dir_all(dir).map_err(disk)?;
-                SegmentId::random()
+                (SegmentId::random(), None)
             }
         };
         let progress = Progress {
@@ -187,6 +220,7 @@ impl Segments {
             original,
             snapshot,
             fetched: None,
+            log_from,
         };
         self.save_progress(dir, &progress).map_err(disk)?;
         Ok(progress)
@@ -214,12 +248,13 @@ impl Segments {
             (progress.original, progress.fetched) == (request.original, Some(request.end))
                 && membership.member(progress.segment).is_some()
         };
-        let Some(Progress {
-            segment, snapshot, ..
-        }) = self.dir.read_json(&dir.join(PROGRESS_FILE)).filter(fits)
-        else {
+        let Some(mut progress) = self.dir.read_json(&dir.join(PROGRESS_FILE)).filter(fits) else {
             return Err(self.refuse(Refusal::NotMember, "no longer has the files of this restore"));
         };
+        let (segment, snapshot) = (progress.segment, progress.snapshot);
+        if progress.log_from.take().is_some() {
+            self.save_progress(dir, &progress).map_err(disk)?;
+        }
         let share = membership
             .member(segment)
             .map_or(Share::WHOLE, |member| member.share);

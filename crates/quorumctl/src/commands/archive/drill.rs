@@ -72,6 +72,7 @@ pub async fn run(invocation: &Invocation<'_>, drill: &Drill) -> Result<bool> {
         name: None,
         new_volume: None,
         drill: Some(note.clone()),
+        follows: None,
     };
     let journal = Journal::for_drill()?;
     let outcome = interruptible(async {

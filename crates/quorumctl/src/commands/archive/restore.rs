@@ -25,6 +25,7 @@ use super::interrupt::interruptible;
 use super::journal::{Choices, DrillNote, Journal};
 use super::plan::plan;
 use super::progress::Progress;
+use crate::commands::follower::Followed;
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_not_kept, print_text};
 use crate::volume_tokens;
@@ -68,6 +69,24 @@ pub struct RestoreFlags {
 }
 
 impl RestoreFlags {
+    /// Returns the flags that restore everything up to `lsn`.
+    pub fn new(
+        source: Source,
+        lsn: Option<Lsn>,
+        new_token: Option<PathBuf>,
+        shares: Option<ShareCount>,
+        without_archive: bool,
+    ) -> RestoreFlags {
+        RestoreFlags {
+            source,
+            time: None,
+            lsn,
+            new_token,
+            shares,
+            without_archive,
+        }
+    }
+
     fn target(&self) -> Target {
         self.time
             .map(Target::Time)
@@ -94,7 +113,7 @@ pub struct Restored {
     pub time: String,
     system_identifier: u64,
     pub token: Option<PathBuf>,
-    missing_nodes: Vec<NodeName>,
+    pub missing_nodes: Vec<NodeName>,
     pub shares: ShareCount,
     snapshot_bytes: u64,
     wal_bytes: u64,
@@ -110,6 +129,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Resul
         name: command.name.clone(),
         new_volume: command.new_volume,
         drill: None,
+        follows: None,
     };
     let journal = restoring.journal()?;
     let restored = match interruptible(restoring.run(&journal)).await {
@@ -136,7 +156,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Resul
     print_text(&format!("{}\n", restored.volume)).map(|()| true)
 }
 
-fn with_next_steps(error: anyhow::Error, journal: &Journal) -> anyhow::Error {
+pub fn with_next_steps(error: anyhow::Error, journal: &Journal) -> anyhow::Error {
     let Some(choices) = journal.load() else {
         return error;
     };
@@ -155,6 +175,8 @@ pub struct Restoring<'a> {
     pub name: Option<VolumeName>,
     pub new_volume: Option<uuid::Uuid>,
     pub drill: Option<DrillNote>,
+    /// The source of the new volume, if that is to be a follower.
+    pub follows: Option<&'a Followed>,
 }
 
 /// A token for the original that was issued for this command, and is removed with it.
@@ -241,7 +263,13 @@ impl Restoring<'_> {
         );
         let membership = match choices.fetched.take() {
             Some((_, membership)) => membership,
-            None => self.fetch(&restore, &choices, &plans, journal).await?,
+            None => {
+                let mut membership = self.fetch(&restore, &choices, &plans, journal).await?;
+                if let Some(source) = self.follows {
+                    membership.replication = Some(Box::new(source.replication_at(plan.end).await?));
+                }
+                membership
+            }
         };
         choices.fetched = Some((plan, membership.clone()));
         if membership.has_shares() {
@@ -300,7 +328,10 @@ impl Restoring<'_> {
                 .map(TokenFile::volume)
                 .transpose()?
                 .unwrap_or(chosen),
-            system_identifier: new_system_identifier(),
+            system_identifier: match self.follows {
+                Some(_) => self.archive.identity.facts.system_identifier,
+                None => new_system_identifier(),
+            },
             token: token.map(|token| token.path().to_owned()),
             nodes: placed.all_members().cloned().collect(),
             placed: Some(placed).filter(Membership::has_shares),

@@ -11,7 +11,7 @@ use types::{ArchiveReport, VolumeId, VolumeName};
 use super::health;
 use crate::invocation::Invocation;
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Source {
     /// The archive: a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH [default: ask the volume's nodes]
     #[arg(long, value_name = "URL")]

@@ -1,7 +1,11 @@
 //! `quorumctl follower`: a volume in a second region. `--nodes` names the region whose volume the command is about.
 
 mod checks;
+mod create;
+pub mod guards;
+mod rejoin;
 mod run;
+mod seed;
 mod status;
 mod switchover;
 
@@ -10,10 +14,14 @@ use clap::Subcommand;
 use client::{ClientConfig, HeldVolume, LocatedVolume, NodeWatch, VolumeList};
 use types::{Owner, SourceVolume};
 
+pub use seed::Followed;
+
 use crate::invocation::Invocation;
 
 #[derive(Subcommand, Debug)]
 pub enum FollowerCommand {
+    /// Create a volume on these nodes that follows one in another region
+    Create(create::Create),
     /// Append the log of their sources to the followers on these nodes, until stopped
     Run(run::Run),
     /// Show each volume's role, and how far followers are behind
@@ -23,10 +31,19 @@ pub enum FollowerCommand {
     Switchover(switchover::SwitchoverCommand),
     /// Make this follower the primary although its source may be lost
     Promote(switchover::Promote),
+    /// Make this volume follow a new primary, and keep what that one lacks in a clone
+    Rejoin(rejoin::Rejoin),
 }
 
-pub async fn run(invocation: &Invocation<'_>, command: &FollowerCommand) -> Result<bool> {
+/// `volume` is the text of `--volume`, which a rejoin resolves by itself.
+pub async fn run(
+    invocation: &Invocation<'_>,
+    command: &FollowerCommand,
+    volume: Option<&str>,
+) -> Result<bool> {
     match command {
+        FollowerCommand::Create(command) => create::run(invocation, command).await,
+        FollowerCommand::Rejoin(command) => rejoin::run(invocation, command, volume).await,
         FollowerCommand::Run(command) => run::run(invocation, command).await,
         FollowerCommand::Status => status::run(invocation).await,
         FollowerCommand::Switchover(command) => switchover::switch_over(invocation, command).await,

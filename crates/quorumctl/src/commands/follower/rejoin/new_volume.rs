@@ -1,0 +1,169 @@
+//! The volumes that a rejoin creates. Their UUIDs follow from the old volume's, so a repeated command finds them on any machine.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use client::{ClientConfig, LocatedVolume, VolumeList, delete_volume, locate_volume, probe};
+use quorum::segment::SegmentState;
+use quorum::shares::is_enough_for_new_volume;
+use token::TokenFile;
+use types::{Lsn, VolumeId};
+
+use super::Rejoin;
+use super::choose::system_identifier;
+use crate::volume_tokens;
+
+/// How long the segments of an interrupted clone may take to get their log from each other.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(200);
+
+/// Mixes a volume's UUID with a number. The result must be the same in every release.
+fn mixed(volume: VolumeId, number: u64) -> u128 {
+    const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+    let product = (volume.0.as_u128() ^ u128::from(number)).wrapping_mul(ODD);
+    (product ^ (product >> 64)).wrapping_mul(ODD)
+}
+
+/// Returns the volume of a token that the user has given, or else the derived one.
+fn chosen(token: Option<&Path>, old: VolumeId, number: u64) -> Result<VolumeId> {
+    Ok(match token {
+        Some(path) => TokenFile::new(path.to_owned()).volume()?,
+        None => VolumeId(uuid::Builder::from_random_bytes(mixed(old, number).to_be_bytes()).into_uuid()),
+    })
+}
+
+/// Returns the follower that replaces `old`.
+pub fn successor_of(old: VolumeId, command: &Rejoin) -> Result<VolumeId> {
+    chosen(command.new_token.as_deref(), old, 0)
+}
+
+/// A volume that may not exist yet.
+pub struct NewVolume {
+    pub volume: VolumeId,
+    pub system_identifier: u64,
+    /// Names the volume, and has its token.
+    pub config: ClientConfig,
+}
+
+impl NewVolume {
+    /// Returns the follower that replaces `old`, whose `config` this is.
+    pub fn successor(old: &LocatedVolume, config: &ClientConfig, command: &Rejoin) -> Result<NewVolume> {
+        let volume = successor_of(old.volume, command)?;
+        ensure!(volume != old.volume, "--new-token must be for a new volume");
+        let cluster = system_identifier(old).context("the volume has no content")?;
+        NewVolume::new(
+            volume,
+            cluster,
+            config,
+            command.new_token.as_deref(),
+            "--new-token",
+        )
+    }
+
+    /// Returns the clone with the log of `old` up to `end`. A longer log gets another clone.
+    pub fn lost(old: VolumeId, end: Lsn, config: &ClientConfig, command: &Rejoin) -> Result<NewVolume> {
+        let token = command.clone_token.as_deref();
+        // In the range of `client::new_system_identifier`.
+        let cluster = (1 << 62) | (mixed(old, end.0) >> 66) as u64;
+        NewVolume::new(
+            chosen(token, old, end.0)?,
+            cluster,
+            config,
+            token,
+            "--clone-token",
+        )
+    }
+
+    fn new(
+        volume: VolumeId,
+        system_identifier: u64,
+        config: &ClientConfig,
+        given: Option<&Path>,
+        flag: &str,
+    ) -> Result<NewVolume> {
+        let mut config = config.clone();
+        config.volume = Some(volume);
+        config.transport.token = match (given, &config.transport.token) {
+            (Some(path), _) => Some(TokenFile::new(std::path::absolute(path)?)),
+            (None, Some(own)) => Some(volume_tokens::find_or_issue(own, volume).with_context(|| {
+                format!("a new volume needs a token of its own: create one with `quorumctl pki token --name NAME`, and pass it with {flag}")
+            })?),
+            (None, None) => None,
+        };
+        Ok(NewVolume {
+            volume,
+            system_identifier,
+            config,
+        })
+    }
+
+    /// Returns the volume if any node has a segment of it.
+    pub async fn find(&self) -> Result<Option<LocatedVolume>> {
+        let listed = VolumeList::of(&probe(&self.config).await?);
+        if listed.0.iter().all(|listed| listed.volume != self.volume) {
+            return Ok(None);
+        }
+        let located = locate_volume(&self.config).await?;
+        ensure!(
+            system_identifier(&located) == Some(self.system_identifier),
+            "volume {} already exists: --new-token and --clone-token must each be for a new volume",
+            self.volume
+        );
+        Ok(Some(located))
+    }
+
+    /// Returns the volume if enough of its segments have the log up to `end`. It deletes the remains of an interrupted clone.
+    pub async fn find_complete(&self, end: Lsn) -> Result<Option<LocatedVolume>> {
+        let began = Instant::now();
+        while let Some(located) = self.find().await? {
+            if has_log(&located, end) {
+                return Ok(Some(located));
+            }
+            if began.elapsed() >= CATCH_UP_TIMEOUT {
+                self.delete_remains(&located).await?;
+                break;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(None)
+    }
+
+    async fn delete_remains(&self, located: &LocatedVolume) -> Result<()> {
+        let volume = self.volume;
+        // A node that is down may make it complete, and would keep a segment under the UUID of the next attempt.
+        let has_answered = |address: &str| {
+            located
+                .reports
+                .iter()
+                .any(|report| report.address == address && report.outcome.is_ok())
+        };
+        ensure!(
+            located
+                .membership
+                .all_members()
+                .all(|member| has_answered(&member.address)),
+            "volume {volume} is incomplete, and not all of its nodes answer: start them"
+        );
+        eprintln!("quorumctl: deleting the incomplete volume {volume}");
+        let remaining = delete_volume(&self.config, volume).await?.remaining;
+        ensure!(
+            remaining.is_empty(),
+            "could not delete the incomplete volume {volume}: {}",
+            remaining.join("; ")
+        );
+        Ok(())
+    }
+}
+
+/// Whether the volume has as many segments with the log up to `end` as a new volume needs.
+pub fn has_log(located: &LocatedVolume, end: Lsn) -> bool {
+    is_enough_for_new_volume(&located.membership, |segment| {
+        located.status(segment).is_some_and(|status| {
+            !status.state.is_unusable()
+                && status.state != SegmentState::Unassigned
+                && status.base.is_some()
+                && status.scl >= end
+        })
+    })
+}
