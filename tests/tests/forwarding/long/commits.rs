@@ -1,11 +1,14 @@
 //! What a client learns when something interferes with its commit: success, a true failure, or that the outcome is unknown.
 
+use std::collections::BTreeSet;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use deployment::{Signal, kill};
 use pg_quorum_tests::replica::wait_until;
-use pg_quorum_tests::sql::{backend_pid, cancel, connect, execute, value};
+use pg_quorum_tests::sql::{backend_pid, cancel, connect, execute, message, value};
 use postgres::Client;
+use postgres::error::SqlState;
 
 use crate::group::start;
 use crate::rig::Rig;
@@ -15,6 +18,7 @@ const SCHEMA: &str = "
     CREATE TABLE slow (id int); CREATE TABLE bystander (id int);
     CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
     CREATE CONSTRAINT TRIGGER hold AFTER INSERT ON slow INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION hold()";
+const WAITS_FOR_QUORUM: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_xid IS NOT NULL AND state = 'active' AND wait_event_type <> 'Lock')";
 
 #[derive(PartialEq, Eq, Debug)]
 enum Outcome {
@@ -178,10 +182,7 @@ fn a_killed_writer_ends_sessions_and_only_a_commit_has_an_unknown_outcome() {
     // Without a write quorum, the commit waits with its record in the log.
     (0..3).for_each(|node| rig.group.cluster.pause_node(node));
     let after_record = send(after_record, "COMMIT".into());
-    wait_until(
-        &mut holder,
-        "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_xid IS NOT NULL AND state = 'active' AND wait_event_type <> 'Lock')",
-    );
+    wait_until(&mut holder, WAITS_FOR_QUORUM);
     rig.group
         .cluster
         .server
@@ -212,4 +213,65 @@ fn a_killed_writer_ends_sessions_and_only_a_commit_has_an_unknown_outcome() {
     }
     let rows = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM slow";
     assert_eq!(value(&mut rig.writer(), rows), "1 7");
+}
+
+/// A cancel may arrive at any moment of a statement, its commit and its wait for replay, and reach the companion later still.
+#[test]
+fn under_a_stream_of_cancels_exactly_the_acknowledged_writes_commit() {
+    let rig = Rig::start("forwarding-cancels", &[0]);
+    let mut session = rig.session(0);
+    execute(&mut session, "DELETE FROM t");
+    let pid = backend_pid(&mut session);
+    let client = thread::spawn(move || {
+        let (mut acknowledged, mut canceled) = (BTreeSet::new(), 0);
+        for number in 0.. {
+            let insert = format!("INSERT INTO t VALUES ({number})");
+            let result = match number % 2 {
+                0 => session.batch_execute(&insert),
+                _ => session.query_typed(&insert, &[]).map(drop),
+            };
+            match result {
+                Ok(()) => drop(acknowledged.insert(number)),
+                Err(error) if error.code() == Some(&SqlState::QUERY_CANCELED) => canceled += 1,
+                Err(error) => panic!("{insert}: {}", message(&error)),
+            }
+            if acknowledged.len().min(canceled) >= 100 {
+                break;
+            }
+        }
+        acknowledged
+    });
+    while !client.is_finished() {
+        cancel(pid);
+        thread::sleep(Duration::from_micros(1 << rand::random_range(8..17)));
+    }
+    let acknowledged = client.join().expect("the client");
+    let rows = rig.writer().query("TABLE t", &[]).expect("read");
+    let committed = BTreeSet::<i32>::from_iter(rows.iter().map(|row| row.get(0)));
+    assert_eq!(&committed ^ &acknowledged, BTreeSet::new());
+}
+
+/// The writer has no quorum, so its commit is not durable, whatever becomes of the companion's wait.
+#[test]
+fn a_cancel_does_not_acknowledge_a_commit_that_lacks_a_quorum() {
+    let rig = Rig::start("forwarding-no-quorum", &[0]);
+    let mut session = rig.session(0);
+    let pid = backend_pid(&mut session);
+    execute(&mut session, "SET pg_quorum.forward_wait = 0");
+    let companion = value(&mut session, "BEGIN; SELECT pg_backend_pid() FROM t FOR UPDATE");
+    execute(&mut session, "INSERT INTO t VALUES (1)");
+    let mut writer = rig.writer();
+    (0..3).for_each(|node| rig.group.cluster.pause_node(node));
+    let commit = send(session, "COMMIT".into());
+    wait_until(&mut writer, WAITS_FOR_QUORUM);
+    cancel(pid);
+    cancel(companion.parse().expect("a process ID"));
+    // This gives a wrong answer the time to arrive.
+    thread::sleep(Duration::from_millis(500));
+    rig.group
+        .cluster
+        .server
+        .kill_everything()
+        .expect("kill the writer");
+    assert_eq!(commit.join().expect("the client"), Outcome::Unknown);
 }

@@ -3,6 +3,7 @@
 mod applications;
 mod cases;
 mod commits;
+mod defaults;
 mod isolation;
 mod login;
 mod refusals;

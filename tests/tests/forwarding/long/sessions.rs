@@ -1,7 +1,9 @@
 //! What a transcript of one session cannot show: other sessions, cancels, binary parameters, and where a statement runs.
 
+use std::process::Command;
 use std::thread;
 
+use deployment::capture;
 use pg_quorum_tests::sql::{backend_pid, cancel, connect, execute, message, value};
 use postgres::Client;
 use postgres::error::SqlState;
@@ -9,6 +11,7 @@ use postgres::fallible_iterator::FallibleIterator;
 use postgres::types::{ToSql, Type};
 
 use super::cases::run_cases;
+use super::wire::{Protocol, Wire};
 use crate::group::PATIENCE;
 use crate::rig::{Rig, code};
 
@@ -33,6 +36,9 @@ fn sessions_on_a_replica_behave_as_sessions_on_the_writer() {
         idle_timeouts_count_the_sessions_time_and_not_the_companions,
         an_asynchronous_commit_is_read_too,
         a_function_that_is_replaced_by_a_volatile_one_is_forwarded,
+        a_portal_does_not_see_what_is_written_after_its_bind,
+        a_fast_path_call_does_not_miss_its_transactions_writes,
+        pg_dump_works_with_forwarding_on,
     );
 }
 
@@ -328,4 +334,44 @@ fn a_function_that_is_replaced_by_a_volatile_one_is_forwarded(rig: &Rig) {
     ));
     session.execute(&call, &[]).expect("call");
     assert_eq!(sum(&mut session), "6");
+}
+
+fn a_portal_does_not_see_what_is_written_after_its_bind(rig: &Rig) {
+    rig.define(TABLE);
+    let mut session = rig.session(0);
+    let mut transaction = session.transaction().expect("begin");
+    transaction
+        .batch_execute("INSERT INTO t VALUES (3)")
+        .expect("insert");
+    let portal = transaction.bind("TABLE t", &[]).expect("bind");
+    let rows = transaction
+        .batch_execute("DELETE FROM t")
+        .and_then(|()| transaction.query_portal(&portal, 0));
+    match rows {
+        Ok(rows) => assert_eq!(rows.len(), 3),
+        Err(error) => assert_eq!(error.code(), Some(&SqlState::FEATURE_NOT_SUPPORTED)),
+    }
+}
+
+fn a_fast_path_call_does_not_miss_its_transactions_writes(rig: &Rig) {
+    rig.define(&format!(
+        "{TABLE}; CREATE FUNCTION total() RETURNS bigint LANGUAGE sql STABLE AS 'SELECT sum(a) FROM t'"
+    ));
+    let function = value(&mut rig.writer(), "SELECT 'total'::regproc::oid")
+        .parse()
+        .expect("an OID");
+    let mut wire = Wire::open(rig.replica(0));
+    assert!(wire.call(function)[0].ends_with('3'));
+    wire.run(Protocol::Simple, &["BEGIN", "INSERT INTO t VALUES (4)"]);
+    let answer = &wire.call(function)[0];
+    assert!(answer.ends_with('7') || answer.contains("|C0A000|"), "{answer}");
+}
+
+fn pg_dump_works_with_forwarding_on(rig: &Rig) {
+    rig.define(&format!(
+        "{TABLE}; CREATE SEQUENCE numbers; INSERT INTO t VALUES (12345)"
+    ));
+    let mut pg_dump = Command::new(rig.replica(0).binaries.postgres("pg_dump"));
+    let dump = capture(pg_dump.arg(rig.uri("postgres", 0))).expect("pg_dump");
+    assert!(dump.contains("\n12345\n"));
 }

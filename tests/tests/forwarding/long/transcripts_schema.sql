@@ -8,6 +8,8 @@ CREATE DOMAIN positive AS int CHECK (VALUE > 0);
 CREATE TABLE items (id int PRIMARY KEY, name varchar(10) NOT NULL DEFAULT 'x', amount int CHECK (amount >= 0));
 CREATE TABLE other.items (LIKE items INCLUDING ALL);
 CREATE TABLE parts (item int REFERENCES items DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE strict_parts (item int REFERENCES items DEFERRABLE);
+CREATE TABLE tenants (name text);
 CREATE TABLE notes (id serial, note text);
 CREATE TABLE noisy (id int);
 CREATE TABLE typed (mood mood, pair pair, size positive, day date, moment timestamptz, span interval, ratio float8, bytes bytea);
@@ -25,8 +27,6 @@ CREATE FUNCTION three_notes() RETURNS SETOF notes LANGUAGE sql
 CREATE FUNCTION count_items() RETURNS bigint LANGUAGE plpgsql STABLE AS 'BEGIN RETURN (SELECT count(*) FROM items); END';
 CREATE FUNCTION add_and_note(int, int) RETURNS int LANGUAGE sql AS 'SELECT note(''added''); SELECT $1 + $2';
 CREATE OPERATOR <+> (function = add_and_note, leftarg = int, rightarg = int);
-CREATE AGGREGATE noted_sum(int) (sfunc = add_and_note, stype = int, initcond = 0);
-CREATE FUNCTION with_default(int DEFAULT nextval('numbers')) RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN $1; END';
 -- Only its name is that of a function that runs on the replica.
 CREATE FUNCTION other.random() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN note(''random''); END';
 CREATE FUNCTION set_there(name text, setting text, is_local boolean) RETURNS text LANGUAGE plpgsql
@@ -44,6 +44,10 @@ BEGIN
 END $$;
 CREATE TRIGGER at_once BEFORE INSERT ON noisy FOR EACH ROW EXECUTE FUNCTION complain();
 CREATE CONSTRAINT TRIGGER at_commit AFTER INSERT ON noisy INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION complain();
+CREATE FUNCTION enter() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM set_config(''app.tenant'', NEW.name, false); RETURN NULL; END';
+CREATE CONSTRAINT TRIGGER enter AFTER INSERT ON tenants INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION enter();
+CREATE FUNCTION name_of(item int) RETURNS text LANGUAGE plpgsql STABLE
+  AS 'DECLARE found text; BEGIN SELECT name INTO STRICT found FROM items WHERE id = item; RETURN found; END';
 
 CREATE FUNCTION content() RETURNS text LANGUAGE sql STABLE AS $$
   SELECT string_agg(line, ' ' ORDER BY line) FROM (

@@ -190,23 +190,6 @@ fn a_companion_has_exactly_the_sessions_rights() {
     }
     let redirect = "SET pg_quorum.forward_conninfo = 'user=postgres'";
     assert_eq!(code(&mut session, redirect), "55P02");
-
-    // The settings of the first message count like any other.
-    let options = "%20-c%20role%3Dtenant%20-c%20app.tenant%3Db";
-    let mut session = connect(&(rig.uri("app", 0) + options));
-    assert_eq!(value(&mut session, update), "b");
-    execute(
-        &mut session,
-        "SET app.tenant = 'a'; DO 'BEGIN RESET app.tenant; END'",
-    );
-    assert_eq!(value(&mut session, update), "b");
-
-    // Defaults that the role gets after the session has begun are not the session's.
-    let mut session = connect(&rig.uri("app", 0));
-    rig.define("ALTER ROLE app SET role = tenant; ALTER ROLE app SET app.tenant = 'a'");
-    assert_eq!(value(&mut session, "SELECT who()"), "app app");
-    execute(&mut session, "SET ROLE tenant");
-    assert_eq!(value(&mut session, update), "");
 }
 
 #[test]

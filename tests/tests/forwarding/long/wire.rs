@@ -13,7 +13,7 @@ use crate::group::PATIENCE;
 /// The fields of an error or notice that name a place in the server's source.
 const SOURCE_FIELDS: &[u8] = b"FLR";
 
-/// A message of the server.
+/// A message with a tag.
 pub struct Message {
     pub tag: u8,
     pub body: Vec<u8>,
@@ -119,6 +119,13 @@ impl Wire {
         }
         frontend::sync(&mut request);
         self.exchange(&request)
+    }
+
+    /// Calls a function without arguments by the fast path, as drivers do for large objects.
+    pub fn call(&mut self, function: u32) -> Vec<String> {
+        // No formats of arguments, no arguments, and a result in text.
+        let body = [&function.to_be_bytes()[..], &[0; 6]].concat();
+        self.exchange(&Message { tag: b'F', body }.encode())
     }
 
     fn exchange(&mut self, request: &[u8]) -> Vec<String> {
