@@ -1,4 +1,6 @@
 //! What a client learns when something interferes with its commit: success, a true failure, or that the outcome is unknown.
+//!
+//! These tests read the messages themselves. A driver may report the end of a session in place of the answer before it.
 
 use std::collections::BTreeSet;
 use std::thread::{self, JoinHandle};
@@ -6,10 +8,9 @@ use std::time::Duration;
 
 use deployment::{Signal, kill};
 use pg_quorum_tests::replica::wait_until;
-use pg_quorum_tests::sql::{backend_pid, cancel, connect, execute, message, value};
-use postgres::Client;
-use postgres::error::SqlState;
+use pg_quorum_tests::sql::{cancel, connect, execute, value};
 
+use super::wire::{Protocol, Wire};
 use crate::group::start;
 use crate::rig::Rig;
 
@@ -78,16 +79,16 @@ fn begin_commit(
     is_explicit: bool,
     interference: Interference,
 ) -> (u32, JoinHandle<Outcome>) {
-    let mut session = rig.session(0);
-    let pid = backend_pid(&mut session);
+    let mut session = Wire::open(rig.replica(0));
+    let pid = session.pid;
     // Opening the companion shall not count against the timeout.
-    execute(&mut session, "DELETE FROM slow WHERE false");
+    succeed(&mut session, "DELETE FROM slow WHERE false");
     if interference == Interference::StatementTimeout {
-        execute(&mut session, "SET statement_timeout = '2s'");
+        succeed(&mut session, "SET statement_timeout = '2s'");
     }
     let work = format!("TABLE bystander; INSERT INTO slow VALUES ({id})");
     if is_explicit {
-        execute(&mut session, &format!("BEGIN; {work}"));
+        succeed(&mut session, &format!("BEGIN; {work}"));
     }
     (
         pid,
@@ -135,22 +136,29 @@ fn check(rig: &Rig, id: i32, commit: JoinHandle<Outcome>, what: &str) {
     }
 }
 
-fn send(mut session: Client, statements: String) -> JoinHandle<Outcome> {
-    thread::spawn(move || outcome(&mut session, &statements))
+fn send(mut session: Wire, statements: String) -> JoinHandle<Outcome> {
+    thread::spawn(move || outcome(&mut session, Protocol::Simple, &statements))
 }
 
-fn outcome(session: &mut Client, statements: &str) -> Outcome {
-    let Err(error) = session.batch_execute(statements) else {
-        return Outcome::Committed;
-    };
-    match error.code().map(|code| code.code()) {
-        Some("08007") => {
-            assert!(session.batch_execute("SELECT").is_err(), "the session goes on");
-            Outcome::Unknown
-        }
+fn outcome(session: &mut Wire, protocol: Protocol, statements: &str) -> Outcome {
+    let answers = session.run(protocol, &[statements]);
+    let goes_on = answers.last().is_some_and(|last| last.starts_with('Z'));
+    let error = answers.iter().find(|answer| answer.starts_with("E "));
+    match error.and_then(|error| error.split('|').find_map(|field| field.strip_prefix('C'))) {
+        Some("08007") if !goes_on => Outcome::Unknown,
         Some(code) => Outcome::Failed(code.to_owned()),
+        None if goes_on => Outcome::Committed,
         None => Outcome::Disconnected,
     }
+}
+
+#[track_caller]
+fn succeed(session: &mut Wire, statements: &str) {
+    assert_eq!(
+        outcome(session, Protocol::Simple, statements),
+        Outcome::Committed,
+        "{statements}"
+    );
 }
 
 #[test]
@@ -164,17 +172,17 @@ fn a_killed_writer_ends_sessions_and_only_a_commit_has_an_unknown_outcome() {
         mut waiting,
         mut before_record,
         mut after_record,
-    ] = std::array::from_fn(|_| rig.session(0));
+    ] = std::array::from_fn(|_| Wire::open(rig.replica(0)));
     let mut holder = rig.writer();
-    execute(
+    succeed(
         &mut idle,
         "INSERT INTO slow VALUES (1); SELECT pg_advisory_lock(2)",
     );
     execute(&mut holder, "SELECT pg_advisory_lock(1)");
-    execute(&mut between, "BEGIN; INSERT INTO slow VALUES (2)");
-    execute(&mut waiting, "BEGIN; INSERT INTO slow VALUES (3)");
-    execute(&mut before_record, "BEGIN; INSERT INTO slow VALUES (4)");
-    execute(&mut after_record, "BEGIN; INSERT INTO bystander VALUES (5)");
+    succeed(&mut between, "BEGIN; INSERT INTO slow VALUES (2)");
+    succeed(&mut waiting, "BEGIN; INSERT INTO slow VALUES (3)");
+    succeed(&mut before_record, "BEGIN; INSERT INTO slow VALUES (4)");
+    succeed(&mut after_record, "BEGIN; INSERT INTO bystander VALUES (5)");
     let waiting = send(waiting, "SELECT pg_advisory_lock(1)".into());
     let before_record = send(before_record, "COMMIT".into());
     wait_until(&mut holder, "SELECT count(*) = 2 FROM pg_locks WHERE NOT granted");
@@ -192,24 +200,27 @@ fn a_killed_writer_ends_sessions_and_only_a_commit_has_an_unknown_outcome() {
     for commit in [before_record, after_record] {
         assert_eq!(commit.join().expect("the client"), Outcome::Unknown);
     }
-    let lost = waiting.join().expect("the client");
-    assert!(matches!(lost, Outcome::Failed(_)), "{lost:?}");
+    assert_eq!(
+        waiting.join().expect("the client"),
+        Outcome::Failed("08006".into())
+    );
 
     // A session without a companion reads on, and can write when there is a writer again.
-    let refused = outcome(&mut reader, "INSERT INTO slow VALUES (6)");
-    assert!(matches!(refused, Outcome::Failed(_)), "{refused:?}");
-    assert_eq!(value(&mut reader, "SELECT count(*) FROM slow"), "1");
+    let refused = outcome(&mut reader, Protocol::Simple, "INSERT INTO slow VALUES (6)");
+    assert_eq!(refused, Outcome::Failed("08001".into()));
+    succeed(&mut reader, "TABLE slow");
     start(&rig.group.cluster.server);
     rig.group.wait_until_all_follow();
-    execute(&mut reader, "INSERT INTO slow VALUES (7)");
+    succeed(&mut reader, "INSERT INTO slow VALUES (7)");
 
     // The others have lost their locks and their work, which a new companion would hide.
     for session in [&mut idle, &mut between] {
-        assert_ne!(
-            outcome(session, "INSERT INTO slow VALUES (8); COMMIT"),
-            Outcome::Committed
+        let mut answer = |statements| outcome(session, Protocol::Simple, statements);
+        assert_eq!(
+            answer("INSERT INTO slow VALUES (8); COMMIT"),
+            Outcome::Failed("08006".into())
         );
-        assert!(session.batch_execute("ROLLBACK").is_err(), "the session goes on");
+        assert_eq!(answer("ROLLBACK"), Outcome::Disconnected);
     }
     let rows = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM slow";
     assert_eq!(value(&mut rig.writer(), rows), "1 7");
@@ -219,21 +230,18 @@ fn a_killed_writer_ends_sessions_and_only_a_commit_has_an_unknown_outcome() {
 #[test]
 fn under_a_stream_of_cancels_exactly_the_acknowledged_writes_commit() {
     let rig = Rig::start("forwarding-cancels", &[0]);
-    let mut session = rig.session(0);
-    execute(&mut session, "DELETE FROM t");
-    let pid = backend_pid(&mut session);
+    let mut session = Wire::open(rig.replica(0));
+    succeed(&mut session, "DELETE FROM t");
+    let pid = session.pid;
     let client = thread::spawn(move || {
         let (mut acknowledged, mut canceled) = (BTreeSet::new(), 0);
         for number in 0.. {
             let insert = format!("INSERT INTO t VALUES ({number})");
-            let result = match number % 2 {
-                0 => session.batch_execute(&insert),
-                _ => session.query_typed(&insert, &[]).map(drop),
-            };
-            match result {
-                Ok(()) => drop(acknowledged.insert(number)),
-                Err(error) if error.code() == Some(&SqlState::QUERY_CANCELED) => canceled += 1,
-                Err(error) => panic!("{insert}: {}", message(&error)),
+            let protocol = [Protocol::Simple, Protocol::Extended][number as usize % 2];
+            match outcome(&mut session, protocol, &insert) {
+                Outcome::Committed => drop(acknowledged.insert(number)),
+                Outcome::Failed(code) if code == "57014" => canceled += 1,
+                other => panic!("{insert}: {other:?}"),
             }
             if acknowledged.len().min(canceled) >= 100 {
                 break;
@@ -255,17 +263,18 @@ fn under_a_stream_of_cancels_exactly_the_acknowledged_writes_commit() {
 #[test]
 fn a_cancel_does_not_acknowledge_a_commit_that_lacks_a_quorum() {
     let rig = Rig::start("forwarding-no-quorum", &[0]);
-    let mut session = rig.session(0);
-    let pid = backend_pid(&mut session);
-    execute(&mut session, "SET pg_quorum.forward_wait = 0");
-    let companion = value(&mut session, "BEGIN; SELECT pg_backend_pid() FROM t FOR UPDATE");
-    execute(&mut session, "INSERT INTO t VALUES (1)");
+    let mut session = Wire::open(rig.replica(0));
+    let pid = session.pid;
+    succeed(&mut session, "SET pg_quorum.forward_wait = 0");
+    succeed(&mut session, "BEGIN; INSERT INTO t VALUES (1)");
     let mut writer = rig.writer();
     (0..3).for_each(|node| rig.group.cluster.pause_node(node));
     let commit = send(session, "COMMIT".into());
     wait_until(&mut writer, WAITS_FOR_QUORUM);
     cancel(pid);
-    cancel(companion.parse().expect("a process ID"));
+    let cancel_companion =
+        "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE backend_xid IS NOT NULL";
+    assert_eq!(value(&mut writer, cancel_companion), "t");
     // This gives a wrong answer the time to arrive.
     thread::sleep(Duration::from_millis(500));
     rig.group

@@ -47,14 +47,17 @@ fn postgresqls_isolation_tests_pass_through_two_replicas_except_for_the_listed_o
             (Err(difference), Some(exception)) if difference.found.contains(exception.symptom) => {
                 *reasons.entry(exception.reason).or_default() += 1;
             }
-            (Err(difference), _) => problems.push(format!("{name}: {difference}")),
+            (Err(difference), _) => {
+                println!("{name}: {difference}");
+                problems.push(format!("{name} fails"));
+            }
         }
     }
     println!("{passed} specifications with {permutations} permutations pass. The others:");
     for (reason, count) in reasons {
         println!("{count:4} {reason}");
     }
-    assert!(problems.is_empty(), "\n{}", problems.join("\n"));
+    assert!(problems.is_empty(), "{problems:?}");
 }
 
 /// Parses the list, for one major version.

@@ -71,7 +71,7 @@ const STOCK: [(&str, &str); 8] = [
         "25006",
     ),
     ("LISTEN channel", "25006"),
-    ("INSERT INTO unlogged VALUES (1)", "0A000"),
+    ("TABLE unlogged", "0A000"),
     ("SELECT stable_change()", "25006"),
     ("CALL commits()", "2D000"),
     ("DO 'BEGIN UPDATE t SET a = 1; COMMIT; END'", "2D000"),

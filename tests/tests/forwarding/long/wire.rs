@@ -71,20 +71,26 @@ pub enum Protocol {
 
 pub struct Wire {
     stream: TcpStream,
+    /// The ID of the session's process.
+    pub pid: u32,
 }
 
 impl Wire {
     /// Opens a session with forwarding on, which means nothing on the writer.
     pub fn open(server: &Server) -> Wire {
-        let stream = TcpStream::connect(("127.0.0.1", server.port)).expect("connect");
+        let mut stream = TcpStream::connect(("127.0.0.1", server.port)).expect("connect");
         stream.set_read_timeout(Some(PATIENCE)).expect("set a timeout");
-        let mut wire = Wire { stream };
         let mut request = BytesMut::new();
         let parameters = [("user", "postgres"), ("pg_quorum.forward_writes", "on")];
         frontend::startup_message(parameters, &mut request).expect("encode");
-        let answers = wire.exchange(&request);
-        assert!(answers.last().is_some_and(|last| last == "Z I"), "{answers:?}");
-        wire
+        stream.write_all(&request).expect("send");
+        let greeting = Message::read_until_ready(&mut stream);
+        let key = greeting
+            .iter()
+            .find(|message| message.tag == b'K')
+            .expect("a login");
+        let pid = u32::from_be_bytes(*key.body.first_chunk().expect("a process ID"));
+        Wire { stream, pid }
     }
 
     /// Sends the statements in one message, or in one pipeline, and returns the answers. A statement that ends in
