@@ -79,7 +79,8 @@ impl FollowStream {
         loop {
             view.mark_unchanged();
             let state = self.state()?;
-            if self.position < state.end {
+            // The lineage comes first. A receiver that has diverged may ask for a position at which no record ends.
+            if self.position < state.end && self.sent.is_some() {
                 let (from, until) = (self.position, state.end);
                 let read = blocking(&self.open.segment, move |segment| {
                     segment.log().read_run(from, until, CHUNK_BYTES)

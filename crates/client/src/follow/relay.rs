@@ -198,6 +198,8 @@ impl Relay {
             tokio::select! {
                 event = stream.next(), if has_room && diverged_at.is_none() => match event {
                     FollowedEvent::Log(offered, batch) => match continuation(&lineage, end, &offered.lineage, offered.end) {
+                        // The first chunk has no records, and does not show yet that the segment has the next ones.
+                        Continuation::Append if batch.is_none() && end < offered.end => {}
                         Continuation::Append => {
                             progress.on_offer(&offered, Instant::now());
                             batch.into_iter().for_each(|batch| appender.append(batch));
