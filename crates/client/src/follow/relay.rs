@@ -42,8 +42,11 @@ pub struct Relay {
 /// Why an epoch of the relay ends.
 enum End {
     Contested,
-    /// The next epoch settles this lineage.
-    Adopt(Lineage),
+    /// The next epoch settles the lineage `next`, if it still finds `own`.
+    Adopt {
+        own: Lineage,
+        next: Lineage,
+    },
     /// The next epoch settles these addresses of the source.
     Moved(Vec<String>),
 }
@@ -105,11 +108,15 @@ impl Relay {
             return Ok(held);
         };
         let next = match last {
-            // Another holder may have come in between.
-            End::Adopt(lineage) if held.attachment.vdl <= known.lineage.common_end(lineage) => Replication {
-                lineage: lineage.clone(),
-                ..*known
-            },
+            // Other holders may have come in between. After whole switchovers without a record, `next` is older than what they have left.
+            End::Adopt { own, next }
+                if known.lineage == *own && held.attachment.vdl <= own.common_end(next) =>
+            {
+                Replication {
+                    lineage: next.clone(),
+                    ..*known
+                }
+            }
             End::Moved(nodes) => Replication {
                 source: known.source.map(|source| SourceVolume {
                     nodes: nodes.clone(),
@@ -117,7 +124,7 @@ impl Relay {
                 }),
                 ..*known
             },
-            End::Adopt(_) | End::Contested => return Ok(held),
+            End::Adopt { .. } | End::Contested => return Ok(held),
         };
         held.settle(next).await?;
         // The appender still has the former membership, on which its healer would build.
@@ -204,7 +211,7 @@ impl Relay {
                             progress.on_offer(&offered, Instant::now());
                             batch.into_iter().for_each(|batch| appender.append(batch));
                         }
-                        Continuation::Adopt(lineage) => return End::Adopt(lineage),
+                        Continuation::Adopt(next) => return End::Adopt { own: lineage, next },
                         Continuation::Diverged(fork) => {
                             let message = format!("its log differs from its source's after {fork}: use quorumctl follower rejoin");
                             progress.on_problem(FollowerState::Diverged, message);
