@@ -59,8 +59,10 @@ pub enum RoleError {
 
 /// A volume under an epoch with a lease. It supersedes the volume's servers, so none of them renews its epoch over it.
 pub struct HeldVolume {
-    /// With the last membership that was settled.
+    /// With the last membership that was proposed.
     pub attachment: Attachment,
+    /// Whether no write quorum has confirmed that membership.
+    is_unsettled: bool,
     pub(super) appender: Appender,
     pub(super) config: ClientConfig,
 }
@@ -100,6 +102,7 @@ impl HeldVolume {
         appender.look_at(config.nodes.clone());
         Ok(HeldVolume {
             attachment,
+            is_unsettled: false,
             appender,
             config: config.clone(),
         })
@@ -118,13 +121,12 @@ impl HeldVolume {
             self.appender.appended_to() <= durable,
             "a role changes before the end of the log is durable"
         );
-        let membership = &mut self.attachment.membership;
         let replication = Some(Box::new(replication));
-        if membership.replication == replication {
+        if self.attachment.membership.replication == replication && !self.is_unsettled {
             return Ok(());
         }
-        membership.version += 1;
-        membership.replication = replication;
+        self.attachment.membership.version += 1;
+        self.attachment.membership.replication = replication;
         let (attachment, transport) = (&self.attachment, &self.config.transport);
         let call = |node, context| async move {
             let context = quorum::RequestContext::try_from(context)?;
@@ -132,6 +134,7 @@ impl HeldVolume {
         };
         let members = Members::connect(attachment, transport)?;
         let answers = members.ask(Quorum::Write, call, |_| true).await;
+        self.is_unsettled = answers.is_err();
         answers.map(drop).map_err(RoleError::Unsettled)
     }
 
