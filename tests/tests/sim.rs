@@ -2,6 +2,7 @@
 //! `src/bin/simulate_nodes`. docs/verification.md says what it covers.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::process::Command;
 
 use testkit::seeds::{for_each_seed, report_counts, seeds, violation};
@@ -26,6 +27,22 @@ const EXPECTED: [&str; 15] = [
     "takeovers during a change",
     "writers fenced",
 ];
+
+/// The same for runs with two regions.
+const EXPECTED_OF_REGIONS: [&str; 8] = [
+    "commands continued late",
+    "commands failed",
+    "commands killed",
+    "faults of the link",
+    "followers diverged",
+    "relays killed",
+    "servers refused by a follower",
+    "tails lost",
+];
+
+/// One run in this many has two regions. It takes the CPU time of `REGIONS_COST` others, and their place.
+const REGIONS_EVERY: u64 = 50;
+const REGIONS_COST: u64 = 12;
 
 /// How much of a failed run's log to show.
 const LAST_LINES: usize = 100;
@@ -63,9 +80,9 @@ fn run(program: &mut Command) -> (Option<(u64, Counts)>, String) {
     }
 }
 
-#[test]
-fn with_any_seed_nothing_acknowledged_is_lost_and_the_volume_heals() {
-    let runs = for_each_seed("sim", seeds(1000, 10_000), |seed| match run(&mut program(seed)) {
+/// Returns the counts of a run that must not fail.
+fn counts_of(program: &mut Command) -> Counts {
+    match run(program) {
         (Some((_, counts)), messages) => {
             if is_traced() {
                 print!("{messages}");
@@ -73,8 +90,36 @@ fn with_any_seed_nothing_acknowledged_is_lost_and_the_volume_heals() {
             counts
         }
         (None, messages) => violation("simulate_nodes", shorten(&messages)),
-    });
+    }
+}
+
+fn story(name: &str, seed: u64) -> Counts {
+    counts_of(program(seed).args(["--regions", name]))
+}
+
+/// Returns the seeds for one volume, and those for two regions. Both begin with the first seed.
+fn divided_seeds() -> [RangeInclusive<u64>; 2] {
+    let (first, last) = seeds(1000, 10_000).into_inner();
+    let regions = (last - first + 1) / REGIONS_EVERY;
+    [
+        first..=last - regions * REGIONS_COST,
+        first..=first + regions.saturating_sub(1),
+    ]
+}
+
+#[test]
+fn with_any_seed_nothing_acknowledged_is_lost_and_the_volume_heals() {
+    let [seeds, _] = divided_seeds();
+    let runs = for_each_seed("sim", seeds, |seed| counts_of(&mut program(seed)));
     report_counts(&runs, &EXPECTED);
+}
+
+#[test]
+fn no_interrupted_switchover_leaves_two_primaries() {
+    let [_, seeds] = divided_seeds();
+    let runs = for_each_seed("sim", seeds, |seed| story("mixed", seed));
+    assert!(runs.iter().all(|counts| counts["switchovers"] == 10));
+    report_counts(&runs, &EXPECTED_OF_REGIONS);
 }
 
 #[test]
@@ -90,4 +135,54 @@ fn a_seed_determines_every_switch_of_threads_and_every_byte_sent() {
 fn disks_that_only_pretend_to_sync_are_found() {
     let mut messages = (1..=20).map(|seed| run(program(seed).arg("--lying-disks")).1);
     assert!(messages.any(|messages| messages.contains("no damage: ")));
+}
+
+mod long {
+    use super::*;
+
+    /// Runs a story with a few seeds, and returns how often something has happened in all of them.
+    fn total(what: &str, run: fn(u64) -> Counts) -> u64 {
+        let runs = for_each_seed("sim", 1..=4, run);
+        runs.iter().filter_map(|counts| counts.get(what)).sum()
+    }
+
+    /// Each seed stands for ten messages. The sweep ends when twenty commands in a row have finished before theirs.
+    #[test]
+    fn a_switchover_that_is_killed_after_any_message_can_be_repeated() {
+        let mut killed = 0;
+        for first in (1..).step_by(2) {
+            let runs = for_each_seed("sim", first..=first + 1, |seed| story("kills", seed));
+            match runs
+                .iter()
+                .filter_map(|counts| counts.get("commands killed"))
+                .sum()
+            {
+                0_u64 => break,
+                more => killed += more,
+            }
+        }
+        println!("{killed} switchovers were killed");
+        assert!(killed > 300);
+    }
+
+    #[test]
+    fn a_paused_writer_cannot_take_a_demoted_volume_back() {
+        assert!(total("paused writers fenced", |seed| story("paused-writer", seed)) >= 8);
+    }
+
+    #[test]
+    fn a_segment_that_missed_the_promotion_joins() {
+        let what = "commits on a member that missed the promotion";
+        assert_eq!(total(what, |seed| story("absent-member", seed)), 8);
+    }
+
+    #[test]
+    fn a_follower_never_gets_a_record_that_is_cut() {
+        assert!(total("tails lost", |seed| story("cut-tail", seed)) > 0);
+    }
+
+    #[test]
+    fn an_old_primary_beyond_the_fork_stops_as_diverged_and_takes_no_record() {
+        assert!(total("followers diverged", |seed| story("loss", seed)) > 0);
+    }
 }

@@ -94,7 +94,6 @@ pub fn check_refusal(error: &TakeError) {
         | TakeError::WhichVolume(_)
         | TakeError::OtherCluster { .. }
         | TakeError::OtherContent { .. }
-        | TakeError::Role(_)
         | TakeError::Contradiction(_) => fail("nothing lost", error),
     }
 }
@@ -228,12 +227,13 @@ impl Writer {
 
     /// Reacts to switchovers, and returns when the process is to end. Fencing must not depend on it: mostly, it gives up only its lease.
     async fn give_way(&self) {
-        let drains = || ledger::with(|ledger| ledger.volume(Region::current()).drains);
-        loop {
-            let seen = drains();
-            while drains() == seen {
+        let until = async |is_draining| {
+            while ledger::with(|ledger| ledger.volume(Region::current()).is_draining) != is_draining {
                 sleep(POLL / 2).await;
             }
+        };
+        loop {
+            until(true).await;
             let reaction = self.random.borrow_mut().below(20);
             if reaction > 0 {
                 self.rush.set(RUSH_WRITES);
@@ -242,6 +242,7 @@ impl Writer {
             if reaction > 14 {
                 return;
             }
+            until(false).await;
         }
     }
 

@@ -48,8 +48,8 @@ pub struct Volume {
     latest: (Epoch, Log),
     /// The writes that its servers have acknowledged.
     pub acknowledged: Vec<usize>,
-    /// The number of times that a switchover has asked its writer to stop.
-    pub drains: usize,
+    /// Whether a switchover is asking its writer to stop.
+    pub is_draining: bool,
     /// The end of a log that has diverged from its source's.
     pub diverged_end: Option<Lsn>,
 }

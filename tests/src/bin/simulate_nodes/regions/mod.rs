@@ -24,6 +24,8 @@ use crate::shares::{Losses, SharePlan};
 use crate::world::{self, HEALING_PATIENCE, NodeMachine, TICK, World, milliseconds};
 
 const RELAYS: usize = 2;
+/// The members of a new volume are on the first nodes. Without random faults, there are no others.
+const MEMBERS: usize = 6;
 /// The longest time between the starts of two servers in a region that has none.
 const SERVER_PAUSE: Duration = Duration::from_millis(1500);
 /// The longest time for which the link is slow or cut.
@@ -86,7 +88,8 @@ impl Regions {
             world.faults.rate = random.pick(&[2, 5, 10]);
             world.write_pause = Duration::from_millis(400);
             if story != Story::Mixed {
-                world.replace_after = 10 * HEALING_PATIENCE;
+                world.nodes.truncate(MEMBERS);
+                world.config.nodes.truncate(MEMBERS);
             }
             // There is no archive for a follower that is behind.
             for node in &mut world.nodes {

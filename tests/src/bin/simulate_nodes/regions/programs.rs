@@ -68,12 +68,12 @@ impl Pair {
         if Switchover::is_primary(&self.own, &owner).await? {
             return Ok(());
         }
+        // The simulated servers read no announcements.
+        let set_draining =
+            |is_draining| ledger::with(|ledger| ledger.volume(self.region.other()).is_draining = is_draining);
         let progress = |line: &str| {
             log_progress(line);
-            // The simulated servers read no announcements.
-            if line.starts_with("ending the sessions") {
-                ledger::with(|ledger| ledger.volume(self.region.other()).drains += 1);
-            }
+            set_draining(line.starts_with("ending the sessions"));
         };
         let switchover = Switchover {
             follower: &self.own,
@@ -82,11 +82,11 @@ impl Pair {
             progress: &progress,
         };
         let promotion = match command {
-            Command::Switchover => switchover.run().await?,
-            Command::Promote => switchover.promote().await?,
+            Command::Switchover => switchover.run().await,
+            Command::Promote => switchover.promote().await,
         };
-        tracing::info!("{promotion:?}");
-        Ok(())
+        set_draining(false);
+        promotion.map(|promotion| tracing::info!("{promotion:?}"))
     }
 
     /// Returns the LSN from which on the volume is the primary.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::RoleError;
 
 use super::programs::Command;
-use super::{Regions, Story, Tool};
+use super::{MEMBERS, Regions, Story, Tool};
 use crate::kernel::{self, MachineId, Region};
 use crate::ledger;
 
@@ -18,8 +18,6 @@ const MESSAGES: usize = 900;
 const FAULTS: Duration = Duration::from_secs(4);
 /// The longest time until the operator repeats a command.
 const OPERATOR_PAUSE: Duration = Duration::from_secs(1);
-/// The members of a volume that has not been healed are on its first nodes.
-const MEMBERS: usize = 6;
 
 #[derive(Clone, Copy, Debug)]
 enum Twist {
