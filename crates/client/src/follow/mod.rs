@@ -5,7 +5,7 @@
 //! * `progress`, `reporter`: the relay's reports
 //! * `beside_log`: copies the source's replication slots and configuration
 //! * `hold`: an epoch under which a role changes
-//! * `switchover`, `drain`: makes a follower the primary
+//! * `switchover`, `drain`, `take_back`: makes a follower the primary
 
 mod beside_log;
 mod bound;
@@ -16,6 +16,7 @@ mod progress;
 mod relay;
 mod reporter;
 mod switchover;
+mod take_back;
 
 pub use beside_log::load_slots;
 pub use hold::{HeldVolume, RoleError};

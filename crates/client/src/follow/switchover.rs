@@ -17,6 +17,7 @@ use super::beside_log::{Changes, Copy, Original};
 use super::bound::{load_bound, replace_bound};
 use super::drain::Drain;
 use super::hold::BACKLOG_BYTES;
+use super::take_back::is_pending;
 use super::{FollowedEvent, HeldVolume, LogFollower, RoleError};
 use crate::locate::locate;
 use crate::probe::WaitFor;
@@ -100,6 +101,10 @@ impl Switchover<'_> {
     /// See [`RoleError`]. Both volumes may then be followers, until this is repeated.
     pub async fn run(&self) -> Result<Promotion, RoleError> {
         let (follower, source) = self.check().await?;
+        if is_pending(&follower, &source) {
+            let saved = load_bound(&follower, &self.follower.transport).await?;
+return self.take_back(saved.bound).await;
+        }
         let mut drain = None;
         if source.membership.source().is_none() {
             (self.progress)("ending the sessions of the source's writer");
@@ -124,9 +129,16 @@ impl Switchover<'_> {
     /// # Errors
     /// The follower cannot be taken, or its role cannot be saved.
     pub async fn promote(&self) -> Result<Promotion, RoleError> {
-        let fencing = async { self.demote(&self.check().await?.0).await };
+        let fencing = async {
+            let (follower, source) = self.check().await?;
+            match is_pending(&follower, &source) {
+                true => Ok(None),
+                false => self.demote(&follower).await.map(Some),
+            }
+        };
         let loss = match tokio::time::timeout(SOURCE_TIMEOUT, fencing).await {
-            Ok(Ok((held, handover))) => {
+            Ok(Ok(None)) => return self.take_back(None).await,
+            Ok(Ok(Some((held, handover)))) => {
                 // The old primary's region is in trouble, so commits must not wait for it.
                 let handover = Handover {
                     bound: None,
@@ -167,7 +179,9 @@ impl Switchover<'_> {
         Taker::Relay
             .check(&follower.membership)
             .map_err(TakeError::from)?;
-        check_switchover(&follower, &source)?;
+        if !is_pending(&follower, &source) {
+            check_switchover(&follower, &source)?;
+        }
         Ok((follower, source))
     }
 

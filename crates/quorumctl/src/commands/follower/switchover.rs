@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use client::{ClientConfig, LocatedVolume, Promotion, ServerList, Switchover, locate_volume};
 use input::Seconds;
-use quorum::follow::{FollowerListing, is_handed_over};
+use quorum::follow::FollowerListing;
 use quorum::succession::{ServerReport, ServerState};
 use serde::Serialize;
 use types::VolumeId;
@@ -111,7 +111,7 @@ pub async fn switch_over(invocation: &Invocation<'_>, command: &SwitchoverComman
             .await
             .context("the source cannot be reached; if it is lost, use quorumctl follower promote")?;
         // An interrupted switchover has left no writer, so nothing may hold it up.
-        if !is_handed_over(located.volume, &located.membership) {
+        if located.membership.source().is_none() {
             if !command.without_replica {
                 let replica = successor
                     .as_ref()
