@@ -103,7 +103,7 @@ impl Switchover<'_> {
         let (follower, source) = self.check().await?;
         if is_pending(&follower, &source) {
             let saved = load_bound(&follower, &self.follower.transport).await?;
-return self.take_back(saved.bound).await;
+            return self.take_back(saved.bound).await;
         }
         let mut drain = None;
         if source.membership.source().is_none() {

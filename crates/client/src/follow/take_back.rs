@@ -2,7 +2,7 @@
 //!
 //! Its successor gets the new lineage first. A tool that still believes in the handover is thereby fenced, or finds that the lineages differ.
 
-use quorum::follow::{SwitchoverObstacle, Taker, is_handed_over, promoted, LossBound};
+use quorum::follow::{LossBound, SwitchoverObstacle, Taker, is_handed_over, promoted};
 use types::Replication;
 
 use super::bound::replace_bound;
@@ -50,8 +50,8 @@ impl Switchover<'_> {
             };
             successor.release().await;
             fenced?;
-replace_bound(&own, bound).await?;
- own.settle(role).await
+            replace_bound(&own, bound).await?;
+            own.settle(role).await
         };
         let outcome = outcome.await;
         own.release().await;
@@ -59,7 +59,7 @@ replace_bound(&own, bound).await?;
             end,
             loss: None,
             dropped_slots: Vec::new(),
- bound,
+            bound,
         })
     }
 }

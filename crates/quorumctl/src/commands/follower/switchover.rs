@@ -103,7 +103,7 @@ struct Target {
 
 pub async fn switch_over(invocation: &Invocation<'_>, command: &SwitchoverCommand) -> Result<bool> {
     let target = Target::find(invocation, "switchover").await?;
-    let successor = target.successor(&command.successor).await?;
+    let successor = target.successor(&command.successor, LISTING_TIMEOUT).await?;
     let mut promotion = None;
     if let Some(source) = &target.source {
         let unchanged = "the switchover has not begun";
@@ -136,7 +136,8 @@ pub async fn switch_over(invocation: &Invocation<'_>, command: &SwitchoverComman
 
 pub async fn promote(invocation: &Invocation<'_>, command: &Promote) -> Result<bool> {
     let target = Target::find(invocation, "promote").await?;
-    let successor = target.successor(&command.successor).await?;
+    // No replica streams while the source is lost.
+    let successor = target.successor(&command.successor, Duration::ZERO).await?;
     let mut promotion = None;
     if let Some(source) = &target.source {
         ensure!(
@@ -213,7 +214,7 @@ impl Target {
     }
 
     /// Returns the server that is to be the writer, or `None` if none is running.
-    async fn successor(&self, wanted: &Successor) -> Result<Option<ServerReport>> {
+    async fn successor(&self, wanted: &Successor, timeout: Duration) -> Result<Option<ServerReport>> {
         let (list, began) = (ServerList::locate(&self.config).await?, Instant::now());
         loop {
             let mut servers = list.running_servers().await?;
@@ -233,7 +234,7 @@ impl Target {
                     return Ok(Some(server.clone()));
                 }
                 Ok(None) => return Ok(None),
-                _ if began.elapsed() < LISTING_TIMEOUT => tokio::time::sleep(POLL).await,
+                _ if began.elapsed() < timeout => tokio::time::sleep(POLL).await,
                 found => return Ok(found?.cloned()),
             }
         }
