@@ -8,7 +8,7 @@ use pgrx::pg_guard;
 use pgrx::pg_sys::{self, ObjectAccessType, Oid};
 
 use super::scan;
-use crate::forward::{routing, session, writer};
+use crate::forward::{routing, session};
 use crate::pg::forward::backend;
 use crate::pg::forward::plans::{self, Findings, Need, Origin};
 
@@ -155,23 +155,18 @@ unsafe extern "C-unwind" fn object_access(
         .expect("`utility` has registered its hook before");
     // SAFETY: the arguments that this hook was called with.
     unsafe {
-        if writer::is_companion() || routing::may_forward() {
-            check_access(access, class, object);
+        if access == ObjectAccessType::OAT_FUNCTION_EXECUTE && routing::may_forward() {
+            check_function(object);
         }
         next(access, class, object, sub, argument);
     }
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn check_access(access: ObjectAccessType::Type, class: Oid, object: Oid) {
-    if writer::is_companion() {
-        // EXPLAIN ANALYZE can create a table without a utility command for that.
-        if access == ObjectAccessType::OAT_POST_CREATE && class == pg_sys::RelationRelationId {
-            routing::refuse("the creation of tables");
-        }
-    } else if access == ObjectAccessType::OAT_FUNCTION_EXECUTE && routing::is_on() {
+unsafe extern "C-unwind" fn check_function(function: Oid) {
+    if routing::is_on() {
         // A lock on this replica would not exclude the sessions that take it on the writer.
-        if plans::is_advisory_lock_function(object) {
+        if plans::is_advisory_lock_function(function) {
             routing::refuse("advisory locks in a query that runs on the replica");
         }
         if backend::is_outside_statement() && routing::runs_on_writer(Need::None) {

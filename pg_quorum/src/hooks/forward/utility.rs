@@ -175,10 +175,13 @@ fn need_of(command: Command, name: impl FnOnce() -> String) -> Option<Need> {
     match command {
         Command::Action => Some(Need::Function),
         Command::Explain(need) => Some(need),
-        // Outside a block, these only cause PostgreSQL's own error or warning.
-        Command::Lock { .. } | Command::SetConstraints => {
-            backend::is_in_transaction_block().then_some(Need::Function)
+        Command::Lock { .. } => {
+            // SAFETY: a constant text. In recovery, PostgreSQL would raise another error first.
+            unsafe { pg_sys::RequireTransactionBlock(true, c"LOCK TABLE".as_ptr()) };
+            Some(Need::Function)
         }
+        // Outside a block, it only causes PostgreSQL's own warning.
+        Command::SetConstraints => backend::is_in_transaction_block().then_some(Need::Function),
         Command::ShowIsolation => routing::is_serializable().then_some(Need::None),
         Command::RuleAction => routing::refuse("statements that rules rewrite"),
         Command::ReadsHere if routing::runs_on_writer(Need::None) => routing::refuse(&format!(

@@ -144,17 +144,15 @@ fn classify_explain(statement: &pg_sys::ExplainStmt) -> Command {
     // SAFETY: parse analysis has made the query a `Query`, and the options are `DefElem`s.
     unsafe {
         let query = statement.query.cast::<pg_sys::Query>();
-        if (*query).commandType == pg_sys::CmdType::CMD_UTILITY {
-            return Command::ReadsHere;
-        }
         let mut options = list_cells(statement.options).map(|option| option.cast::<pg_sys::DefElem>());
         let executes =
             options.any(|option| is_named((*option).defname, c"analyze") && pg_sys::defGetBoolean(option));
-        Command::Explain(if executes {
-            plans::search(query).need
-        } else {
-            Need::None
-        })
+        match (*query).utilityStmt.as_ref().map(|command| command.type_) {
+            Some(NodeTag::T_CreateTableAsStmt) if executes => Command::Unsupported,
+            Some(_) => Command::ReadsHere,
+            None if executes => Command::Explain(plans::search(query).need),
+            None => Command::Explain(Need::None),
+        }
     }
 }
 

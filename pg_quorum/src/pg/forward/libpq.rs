@@ -65,6 +65,7 @@ functions! {
     PQnfields(Handle) -> c_int;
     PQfname(Handle, c_int) -> *const c_char;
     PQftype(Handle, c_int) -> Oid;
+    PQfmod(Handle, c_int) -> c_int;
     PQgetisnull(Handle, c_int, c_int) -> c_int;
     PQgetlength(Handle, c_int, c_int) -> c_int;
     PQgetvalue(Handle, c_int, c_int) -> *const c_char;
@@ -309,10 +310,16 @@ impl Reply {
         unsafe { text((PQ.PQcmdTuples)(self.0)) }.parse().unwrap_or(0)
     }
 
-    /// Returns the name and type of each column.
-    pub fn columns(&self) -> impl Iterator<Item = (&CStr, Oid)> {
+    /// Returns the name, type and type modifier of each column.
+    pub fn columns(&self) -> impl ExactSizeIterator<Item = (&CStr, Oid, c_int)> {
         // SAFETY: a live result, which owns the names of its columns.
-        let column = |at| unsafe { (CStr::from_ptr((PQ.PQfname)(self.0, at)), (PQ.PQftype)(self.0, at)) };
+        let column = |at| unsafe {
+            (
+                CStr::from_ptr((PQ.PQfname)(self.0, at)),
+                (PQ.PQftype)(self.0, at),
+                (PQ.PQfmod)(self.0, at),
+            )
+        };
         // SAFETY: a live result.
         (0..unsafe { (PQ.PQnfields)(self.0) }).map(column)
     }

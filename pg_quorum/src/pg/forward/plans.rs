@@ -157,7 +157,31 @@ unsafe extern "C-unwind" fn visit(node: *mut Node, context: *mut c_void) -> bool
         }
         (*found).has_stable_function |=
             pg_sys::check_functions_in_node(node, Some(is_users_stable_function), null_mut());
-        pg_sys::expression_tree_walker(node, Some(visit), context)
+        let defaults = default_arguments(node);
+        visit(defaults.cast(), context) || pg_sys::expression_tree_walker(node, Some(visit), context)
+    }
+}
+
+/// If the node calls a user's function, returns the defaults that the planner will add as arguments. Otherwise returns null.
+///
+/// # Safety
+/// `node` must be live.
+unsafe fn default_arguments(node: *mut Node) -> *mut pg_sys::List {
+    // SAFETY: a node is of the type that its tag names. The function exists, and the callee does not change the call's own list.
+    unsafe {
+        if (*node).type_ != NodeTag::T_FuncExpr {
+            return null_mut();
+        }
+        let call = &*node.cast::<pg_sys::FuncExpr>();
+        if call.funcid.to_u32() < pg_sys::FirstNormalObjectId
+            || pg_sys::get_func_nargs(call.funcid) as usize <= list_cells(call.args).count()
+        {
+            return null_mut();
+        }
+        let function = pg_sys::SearchSysCache1(FUNCTION_CACHE, call.funcid.into());
+        let all = pg_sys::expand_function_arguments(call.args, false, call.funcresulttype, function);
+        pg_sys::ReleaseSysCache(function);
+        pg_sys::list_difference_ptr(all, call.args)
     }
 }
 

@@ -90,8 +90,11 @@ fn author(context: GucContext::Type, role: Oid) -> Author {
 pub fn get(name: &CStr) -> Option<CString> {
     // SAFETY: a C string; the result is null or the setting's own memory, which is copied immediately.
     unsafe {
-        let value = pg_sys::GetConfigOption(name.as_ptr(), true, false);
-        (!value.is_null()).then(|| CStr::from_ptr(value).to_owned())
+        match pg_sys::GetConfigOption(name.as_ptr(), true, false) {
+            // A custom setting that has been reset has no value, and reads as empty.
+            value if value.is_null() => inspect(name, |_| CString::default()),
+            value => Some(CStr::from_ptr(value).to_owned()),
+        }
     }
 }
 

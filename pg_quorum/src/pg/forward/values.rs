@@ -5,9 +5,9 @@
 
 use std::ffi::{CStr, CString, c_int};
 
-use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::ffi::pg_guard_ffi_boundary;
 use pgrx::pg_sys::{self, Datum, IOFuncSelector, Oid, TupleDesc};
+use pgrx::{PgSqlErrorCode, PgTupleDesc};
 
 use super::libpq::{Parameter, Reply};
 use crate::pg::report;
@@ -61,21 +61,30 @@ fn io_function(type_id: Oid, which: IOFuncSelector::Type) -> (Oid, Oid) {
     (function, argument)
 }
 
-/// Returns the name and type of each column. A dropped column has an invalid type.
+/// Returns the name, type and type modifier of each column that is not dropped. As in `RowDescription`, a domain is replaced by
+/// its base type. So its constraints are not checked again.
 ///
 /// # Safety
 /// `row` must be a live descriptor, or null for no columns.
-pub unsafe fn columns_of(row: TupleDesc) -> Vec<(CString, Oid)> {
-    // SAFETY: guaranteed by the caller. Neither function needs a connection to SPI.
+unsafe fn columns_of(row: TupleDesc) -> Vec<(CString, Oid, c_int)> {
+    if row.is_null() {
+        return Vec::new();
+    }
+    // SAFETY: guaranteed by the caller; catalog lookups in a transaction.
     unsafe {
-        let column = |at| {
+        let describe = |column: &pg_sys::FormData_pg_attribute| {
+            let mut modifier = column.atttypmod;
+            let type_id = pg_sys::getBaseTypeAndTypmod(column.atttypid, &raw mut modifier);
             (
-                CStr::from_ptr(pg_sys::SPI_fname(row, at)).to_owned(),
-                pg_sys::SPI_gettypeid(row, at),
+                CStr::from_ptr(column.attname.data.as_ptr()).to_owned(),
+                type_id,
+                modifier,
             )
         };
-        (1..=row.as_ref().map_or(0, |row| row.natts))
-            .map(column)
+        PgTupleDesc::from_pg_unchecked(row)
+            .iter()
+            .filter(|column| !column.attisdropped)
+            .map(describe)
             .collect()
     }
 }
@@ -87,7 +96,7 @@ fn has_binary_form(type_id: Oid) -> bool {
         match pg_sys::get_typtype(type_id) as u8 {
             b'c' => {
                 let columns = columns_of(pg_sys::lookup_rowtype_tupdesc_copy(type_id, -1));
-                columns.into_iter().map(|(_, type_id)| type_id).collect()
+                columns.into_iter().map(|(_, type_id, _)| type_id).collect()
             }
             b'd' => vec![pg_sys::getBaseType(type_id)],
             b'r' => vec![pg_sys::get_range_subtype(type_id)],
@@ -140,8 +149,8 @@ pub unsafe fn parameters(list: pg_sys::ParamListInfo) -> Vec<Parameter> {
 
 struct Column {
     name: CString,
-    /// As in `RowDescription`, a domain is replaced by its base type. So its constraints are not checked again.
     type_id: Oid,
+    modifier: c_int,
     input: pg_sys::FmgrInfo,
     input_argument: Oid,
 }
@@ -163,14 +172,9 @@ impl Rows {
     pub unsafe fn new(descriptor: TupleDesc) -> Rows {
         // SAFETY: guaranteed by the caller; catalog lookups in a transaction.
         unsafe {
-            let mut columns = columns_of(descriptor);
-            for (_, type_id) in &mut columns {
-                *type_id = pg_sys::getBaseType(*type_id);
-            }
-            let is_binary = columns.iter().all(|(_, type_id)| has_binary_form(*type_id));
-            let columns = columns
-                .into_iter()
-                .map(|(name, type_id)| Column::new(name, type_id, is_binary));
+            let columns = columns_of(descriptor);
+            let is_binary = columns.iter().all(|(_, type_id, _)| has_binary_form(*type_id));
+            let columns = columns.into_iter().map(|column| Column::new(column, is_binary));
             Rows {
                 descriptor,
                 columns: columns.collect(),
@@ -201,11 +205,16 @@ impl Rows {
 
     /// Adds the rows of a reply. Raises an error if its columns are not those that this server has described to the client.
     pub fn add(&mut self, reply: &Reply) {
-        let expected = self
-            .columns
-            .iter()
-            .map(|column| (column.name.as_c_str(), column.type_id));
-        if !self.is_checked && !reply.columns().eq(expected) {
+        let is_expected = |(column, (name, type_id, modifier)): (&Column, (&CStr, Oid, c_int))| {
+            // Whether an expression's modifier is known depends on the plan.
+            let modifier_fits = modifier == column.modifier || modifier.min(column.modifier) < 0;
+            name == column.name.as_c_str() && type_id == column.type_id && modifier_fits
+        };
+        let fits = || {
+            reply.columns().len() == self.columns.len()
+                && self.columns.iter().zip(reply.columns()).all(is_expected)
+        };
+        if !self.is_checked && !fits() {
             report::error(
                 PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
                 "the statement has another result type on the writer",
@@ -270,7 +279,7 @@ impl Rows {
 }
 
 impl Column {
-    fn new(name: CString, type_id: Oid, is_binary: bool) -> Column {
+    fn new((name, type_id, modifier): (CString, Oid, c_int), is_binary: bool) -> Column {
         let which = if is_binary {
             IOFuncSelector::IOFunc_receive
         } else {
@@ -289,6 +298,7 @@ impl Column {
         Column {
             name,
             type_id,
+            modifier,
             input,
             input_argument,
         }
