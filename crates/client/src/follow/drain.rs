@@ -14,6 +14,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(7);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(50);
 
+/// The name under which the segments list the claim.
+const CLAIMANT: &str = "switchover";
+
+/// Whether this is the claim of a switchover, and not a server. It outlasts a killed tool by a few seconds.
+pub(crate) fn is_switchover(report: &ServerReport) -> bool {
+    report.name == CLAIMANT && report.port == 0
+}
+
 /// The tool's claim on the source.
 pub(super) struct Drain {
     announcer: Announcer,
@@ -28,7 +36,7 @@ impl Drain {
         transport: &Transport,
     ) -> Result<Drain, ConfigError> {
         let report = ServerReport {
-            name: "switchover".to_owned(),
+            name: CLAIMANT.to_owned(),
             ..ServerReport::new(compute, ServerState::Starting)
         };
         let (began, since) = (Instant::now(), lease_clock());

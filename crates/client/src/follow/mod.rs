@@ -19,6 +19,7 @@ mod switchover;
 mod take_back;
 
 pub use beside_log::load_slots;
+pub(crate) use drain::is_switchover;
 pub use hold::{HeldVolume, RoleError};
 pub use log::{FollowedEvent, LogFollower, OfferedLog};
 pub use relay::Relay;

@@ -10,6 +10,7 @@ use types::{ComputeId, Epoch, Membership, VolumeId};
 
 use super::outlook_of;
 use crate::channel::NodeClient;
+use crate::follow::is_switchover;
 use crate::locate::locate;
 use crate::probe::{WaitFor, probe_addresses};
 use crate::{Attachment, CallError, ClientConfig, ConfigError, LocateError, NodeReport, Transport};
@@ -171,8 +172,10 @@ impl ServerList {
                 Err(error) => problems.push(format!("{} ({}) {error}", member.node, member.address)),
             }
             if outlooks.has_quorum(moment) {
+                let mut servers = outlooks.servers(moment);
+                servers.retain(|server| !is_switchover(server));
                 return Ok(Listed {
-                    servers: outlooks.servers(moment),
+                    servers,
                     leased_epochs,
                 });
             }

@@ -217,9 +217,7 @@ impl Target {
     async fn successor(&self, wanted: &Successor, timeout: Duration) -> Result<Option<ServerReport>> {
         let (list, began) = (ServerList::locate(&self.config).await?, Instant::now());
         loop {
-            let mut servers = list.running_servers().await?;
-            // The claim of a switchover is listed without a port.
-            servers.retain(|server| server.port != 0);
+            let servers = list.running_servers().await?;
             let best = servers
                 .iter()
                 .max_by_key(|server| (!server.is_replica(), check_replica(server).is_ok(), server.rank()));
