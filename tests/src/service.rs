@@ -36,6 +36,8 @@ pub struct Options {
     pub plain: bool,
     /// Whether there are two gateways, which are each other's peers.
     pub second_gateway: bool,
+    /// The `pki` directory of another service. This one gets a copy, and so has the same authority and secret.
+    pub authority: Option<PathBuf>,
 }
 
 /// Converts flags for [`Options`].
@@ -86,6 +88,15 @@ impl Service {
         };
         let mut cluster = Cluster::stopped(name, plan);
         let account = cluster.server.account.clone();
+        if let Some(authority) = &options.authority {
+            capture(
+                Command::new("cp")
+                    .arg("-aT")
+                    .arg(authority)
+                    .arg(cluster.layout.pki()),
+            )
+            .expect("copy the authority");
+        }
         if options.archive {
             let folder = cluster.layout.root.join("archive");
             account.create_dir(&folder).expect("create the archive");

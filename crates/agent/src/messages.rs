@@ -21,6 +21,8 @@ pub enum StartAs {
     Replica {
         limits: StandbyLimits,
     },
+    /// A replica of a follower, with the limits that the log has recorded for the writer in the other region.
+    FollowerReplica,
 }
 
 /// The description of a compute. It can be sent again while the compute runs.
@@ -126,6 +128,8 @@ pub struct Report {
     /// Set by the driver if a new compute would differ from this one, and it is time to replace it.
     pub is_outdated: bool,
     pub limits: StandbyLimits,
+    /// Those of the writer whose log a replica has replayed last.
+    pub logged_limits: StandbyLimits,
     pub is_draining: bool,
     /// Clients' connections, apart from those of ignored roles.
     pub connections: u32,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use crate::{DatabaseName, Layout, Policy};
+use crate::{DatabaseName, Layout, Policy, Regions};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -17,7 +17,7 @@ pub enum State {
     Sleeping,
     /// Connections are refused until it is started.
     Stopped,
-    /// It should be awake, but has no writer.
+    /// It should be awake, but has no writer, or as a follower no replica.
     Failing,
     /// Its servers are run by hand.
     Unmanaged,
@@ -51,6 +51,8 @@ pub struct Database {
     pub usage: Usage,
     /// Absent until the storage nodes have answered.
     pub layout: Option<Layout>,
+    #[serde(default)]
+    pub regions: Regions,
 }
 
 /// The database from which a branch was made. It may have been deleted since.

@@ -43,7 +43,8 @@ pub struct Branch {
     pub quota_bytes: Option<u64>,
 }
 
-/// Makes an existing volume a database. If a writer runs on it, the default is `is_managed = false`.
+/// Makes an existing volume a database. If a writer runs on it, the default is `is_managed = false`. The defaults of a
+/// follower are the policy, superuser and password of its source's database.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Adopt {

@@ -50,7 +50,7 @@ pub struct Route {
     pub is_stopped: bool,
 }
 
-/// The address of a writer that accepted connections a moment ago.
+/// The address of a writer that accepted connections a moment ago. For a follower, it is that of a replica.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Woken {
     pub host: String,

@@ -123,7 +123,7 @@ pub use state::{
     redo_point,
 };
 pub use status::{NodeStatus, SegmentCounters, SegmentStatus};
-pub use succession::{Announcer, NoQuorum, ServerList, lease_clock};
+pub use succession::{Announcer, NoQuorum, RunningServers, ServerList, lease_clock};
 pub use take::{
     EmptyVolume, OwnFiles, ReadyVolume, TakeError, TakeRequest, Taken, renew_volume, take_volume,
     take_volume_as,

@@ -113,7 +113,8 @@ impl LocatedVolume {
     /// Returns the last report on each follower of this volume that its segments have received since they were opened.
     pub fn followers(&self) -> Vec<FollowerListing> {
         let mut listings = self.follower_listings();
-        listings.retain(|listing| listing.report.source == self.volume);
+        let source = self.membership.source().map(|source| source.volume);
+        listings.retain(|listing| listing.is_follower_of(self.volume, source));
         listings
     }
 

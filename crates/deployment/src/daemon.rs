@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -17,7 +17,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a process to stop before killing it.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The place of a supervisor or a gateway, whether or not it runs.
+/// The place of a supervisor, a gateway or a relay, whether or not it runs.
 #[derive(Clone, Debug)]
 pub struct Daemon {
     pub program: &'static str,
@@ -45,14 +45,23 @@ impl Daemon {
         is_alive_as(pid, self.program).then_some(pid)
     }
 
+    /// Starts the command as it is, and waits for nothing.
+    ///
+    /// # Errors
+    /// If the process does not start, or its files cannot be written.
+    pub fn spawn(&self, command: &mut Command, account: &Account) -> Result<Child> {
+        let child = spawn(command, &self.log(), account)?;
+        fs::write(self.pid_file(), format!("{}\n", child.id())).context("write the pid file")?;
+        Ok(child)
+    }
+
     /// Starts the command with the address and the data directory, and waits until it listens.
     pub(crate) fn start(&self, command: &mut Command, account: &Account) -> Result<()> {
         let (program, address) = (self.program, self.address());
         // Another listener would be mistaken for this one.
         TcpListener::bind(&address).with_context(|| format!("{program} cannot listen on {address}"))?;
         command.args(["--listen", &address, "--data-dir"]).arg(&self.data);
-        let mut child = spawn(command, &self.log(), account)?;
-        fs::write(self.pid_file(), format!("{}\n", child.id())).context("write the pid file")?;
+        let mut child = self.spawn(command, account)?;
         let deadline = Instant::now() + START_TIMEOUT;
         while TcpStream::connect(&address).is_err() {
             if child.try_wait()?.is_some() || Instant::now() > deadline {

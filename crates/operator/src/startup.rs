@@ -155,6 +155,7 @@ fn volume_options(options: &Options) -> Result<volumes::Options> {
         },
         archive_credentials: options.archive_credentials.clone(),
         archive_key: options.archive_key.clone(),
+        source_credentials: None,
     })
 }
 

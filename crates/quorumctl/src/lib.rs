@@ -10,6 +10,7 @@ mod export;
 mod invocation;
 mod known_nodes;
 mod output;
+pub mod regions;
 mod survey;
 mod upgrade;
 mod volume_tokens;

@@ -59,6 +59,9 @@ pub struct Flags {
     /// The directory for the supervisor's own keys [default: AUTHORITY/supervisor, or else DATA_DIR/keys]
     #[arg(long, env = "QUORUM_SUPERVISOR_KEYS", value_name = "DIR")]
     pub keys: Option<PathBuf>,
+    /// The directory with ca.pem, compute.pem, compute.key and volume-UUID.token for the nodes of followers' sources [default: they trust --authority]
+    #[arg(long, env = "QUORUM_SUPERVISOR_SOURCE_CREDENTIALS", value_name = "DIR")]
+    pub source_credentials: Option<PathBuf>,
     /// The address of API and console; any but a loopback address requires --tls-cert
     #[arg(
         long,

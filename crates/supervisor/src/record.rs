@@ -29,8 +29,17 @@ pub struct Record {
     pub superuser: String,
     /// The password of the URI is derived from this number. It is 0 while an adopted database has only its own roles.
     pub password_generation: u64,
+    /// The volume for which the passwords are derived, if it is not this one. A follower has the roles of its source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_volume: Option<VolumeId>,
     #[serde(default)]
     pub binding: Binding,
+}
+
+impl Record {
+    pub fn password_volume(&self) -> VolumeId {
+        self.password_volume.unwrap_or(self.volume)
+    }
 }
 
 /// A database's link to its resource on Kubernetes. It is empty on a machine.

@@ -119,6 +119,7 @@ fn assemble(flags: Flags) -> Result<Parts> {
         },
         archive_credentials: optional(flags.archive_credentials)?,
         archive_key: optional(flags.archive_key)?,
+        source_credentials: optional(flags.source_credentials)?,
     };
     let processes = processes::Options {
         data_dir: data_dir.clone(),

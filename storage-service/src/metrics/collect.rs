@@ -40,6 +40,7 @@ impl fmt::Debug for Nodes {
 
 /// The state of one open segment at one moment.
 struct Reading {
+    identity: (types::VolumeId, types::SegmentId),
     open: Arc<OpenSegment>,
     labels: Vec<(&'static str, String)>,
     derived: DerivedStats,
@@ -348,6 +349,10 @@ impl Collector for Nodes {
         }
         super::archive::encode(&mut encoder, readings.iter().map(|it| (&*it.open, &it.labels)))?;
         super::readiness::encode(&mut encoder, readings.iter().map(|it| (&*it.open, &it.labels)))?;
+        super::regions::encode(
+            &mut encoder,
+            readings.iter().map(|it| (&*it.open, it.identity, &it.labels)),
+        )?;
         encode_replicas(&mut encoder, &readings)
     }
 }
@@ -411,6 +416,7 @@ fn read(listed: ListedSegment) -> Option<Reading> {
         .map(|listing| listing.report)
         .filter(ServerReport::is_replica);
     Some(open.segment.with_machine(|machine| Reading {
+        identity: (volume, listed.segment),
         open: Arc::clone(&open),
         labels,
         derived,

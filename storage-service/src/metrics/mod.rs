@@ -10,6 +10,7 @@ pub mod endpoint;
 mod health;
 pub mod latency;
 mod readiness;
+mod regions;
 
 pub use collect::ObservedNode;
 pub use endpoint::Endpoint;

@@ -13,7 +13,12 @@ use crate::node::OpenSegment;
 /// Name, help, value.
 type Figure = (&'static str, &'static str, fn(&OpenSegment) -> usize);
 
-const GAUGES: [Figure; 6] = [
+const GAUGES: [Figure; 7] = [
+    (
+        "is_follower",
+        "1 if the volume follows one in another region, and so has no writer",
+        |open| open.segment.outlook().role.source.is_some().into(),
+    ),
     (
         "writer_alive",
         "1 if the volume's writer has announced itself in the last two seconds",

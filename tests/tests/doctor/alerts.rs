@@ -68,6 +68,25 @@ impl Samples {
         changed
     }
 
+    /// Adds a follower in this state. The suite `regions` checks that nodes report these series.
+    pub fn with_follower(&self, state: &str, lag_seconds: f64) -> Samples {
+        let series = |name: &str, more: &str| {
+            format!("pg_quorum_follower_{name}{{volume=\"v\",follower=\"f\"{more}}}")
+        };
+        let mut changed = self.clone();
+        for each in ["streaming", "disconnected", "diverged", "gap", "silent"] {
+            changed.0.push((
+                series("state", &format!(",state=\"{each}\"")),
+                (each == state).into(),
+            ));
+        }
+        changed.0.extend([
+            (series("lag_seconds", ""), lag_seconds),
+            (series("lag_bytes", ""), 0.0),
+        ]);
+        changed
+    }
+
     /// Replaces a text in the names and labels of all series.
     pub fn replacing(&self, from: &str, to: &str) -> Samples {
         Samples(

@@ -131,7 +131,14 @@ fn the_doctor_and_the_alerts_name_each_risk_and_call_nothing_unseen_well() {
     expect(&cluster, &format!("copies=unknown archive=unknown {unlisted}"));
 
     let cases = [
-        (well.clone(), ""),
+        (well.with_follower("streaming", 0.1), ""),
+        (well.with("writer_alive", 6, 0.0).with("is_follower", 6, 1.0), ""),
+        (well.with_follower("streaming", 90.0), "FollowerLagging"),
+        (well.with_follower("silent", 90.0), "FollowerNotStreaming"),
+        (
+            well.with_follower("gap", 90.0),
+            "FollowerNotStreaming FollowerCannotContinue",
+        ),
         (neglected, "CredentialExpires SettingsDiffer"),
         (
             degraded,

@@ -13,7 +13,7 @@ use quorum::succession::STANDBY_LIMITS;
 
 use super::access_rules::{DEFAULT_HBA, Login};
 use super::sizing::NAPTIME;
-use super::{LOCAL_CONF, control_file, pgdata, sizing, write};
+use super::{LOCAL_CONF, control_file, logged_limits, pgdata, sizing, write};
 use crate::messages::{Spec, StartAs};
 use crate::protocol::Placement;
 
@@ -94,7 +94,12 @@ fn own_parameters(
     let (mut own, chosen) = (placement.parameters.clone(), volume.effective());
     own.retain(|name, _| !is_local_parameter(name) && !chosen.contains_key(name));
     own.extend(sizing::parameters(&spec.policy, volume));
-    if let StartAs::Replica { limits } = role {
+    let limits = match role {
+        StartAs::Writer => None,
+        StartAs::Replica { limits } => Some(limits),
+        StartAs::FollowerReplica => Some(logged_limits()?),
+    };
+    if let Some(limits) = limits {
         own.extend(
             STANDBY_LIMITS
                 .map(str::to_owned)

@@ -12,7 +12,7 @@ use quorum::values::{ValueName, ValueVersion};
 use types::VolumeControl;
 
 use super::local_files::client_config;
-use super::{PGDATA, control_file, pgdata};
+use super::{PGDATA, control_file, logged_limits, pgdata};
 use crate::messages::{Spec, StartAs};
 use crate::protocol::Placement;
 
@@ -153,13 +153,6 @@ async fn initdb(spec: &Spec, placement: &Placement) -> Result<()> {
 /// Returns the parameters of the last writer that its log has recorded.
 fn logged_parameters() -> Result<Parameters> {
     let logged = control_file()?.parameters();
-    let limits = [
-        logged.max_connections,
-        logged.max_worker_processes,
-        logged.max_wal_senders,
-        logged.max_prepared_transactions,
-        logged.max_locks_per_transaction,
-    ];
     let wal_level = if logged.wal_level == 2 {
         "logical"
     } else {
@@ -175,7 +168,7 @@ fn logged_parameters() -> Result<Parameters> {
     ];
     let all = STANDBY_LIMITS
         .into_iter()
-        .zip(limits.map(|limit| limit.to_string()))
+        .zip(logged_limits()?.map(|limit| limit.to_string()))
         .chain(others);
     Ok(all.map(|(name, value)| (name.to_owned(), value)).collect())
 }

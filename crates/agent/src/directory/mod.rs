@@ -30,6 +30,19 @@ pub fn control_file() -> anyhow::Result<wal::ControlFile> {
     )?)?)
 }
 
+/// Returns the limits of the last writer that the directory's log has recorded.
+pub fn logged_limits() -> anyhow::Result<crate::messages::StandbyLimits> {
+    let logged = control_file()?.parameters();
+    let limits = [
+        logged.max_connections,
+        logged.max_worker_processes,
+        logged.max_wal_senders,
+        logged.max_prepared_transactions,
+        logged.max_locks_per_transaction,
+    ];
+    Ok(limits.map(i32::unsigned_abs))
+}
+
 /// Replaces a file of the home, if it differs. It is not synced, because every start writes it.
 pub fn write(path: impl AsRef<Path>, content: &str) -> anyhow::Result<()> {
     let path = Path::new(".").join(path);

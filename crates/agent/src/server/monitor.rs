@@ -19,7 +19,7 @@ use super::limits::{self, Limits};
 use super::pending::pending_restart;
 use super::session::{Clients, Session, sql_state};
 use super::{roles, settings};
-use crate::directory::{pgdata, sizing, update_naptime};
+use crate::directory::{logged_limits, pgdata, sizing, update_naptime};
 use crate::messages::{Alteration, Phase, Spec, StandbyLimits};
 use crate::process::{self, Process};
 use crate::status::{MAX_SILENCE, Status};
@@ -282,7 +282,10 @@ impl<'a> Observer<'a> {
         self.set_warnings("settings", warnings);
         let pending = pending_restart(&self.session, &state, &spec.policy).await?;
         self.status.update(|report| report.pending_restart = pending);
-        if !clients.is_replica {
+        if clients.is_replica {
+            let logged = logged_limits()?;
+            self.status.update(|report| report.logged_limits = logged);
+        } else {
             roles::ensure_replication_role(&self.session, &spec.credentials.replication_password).await?;
         }
         Ok(())

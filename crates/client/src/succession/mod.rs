@@ -14,7 +14,7 @@ use quorum::succession::Outlook;
 use rustix::time::{ClockId, clock_gettime};
 
 pub use announcer::Announcer;
-pub use server_list::{NoQuorum, ServerList};
+pub use server_list::{NoQuorum, RunningServers, ServerList};
 
 use crate::CallError;
 use crate::error::within;

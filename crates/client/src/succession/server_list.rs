@@ -4,6 +4,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::convert::uuid_to_wire;
 use proto::v1;
+use quorum::follow::SourceWriter;
 use quorum::succession::{Outlook, Outlooks, ServerReport};
 use quorum::{Monotonic, QuorumSet, RequestContext};
 use types::{ComputeId, Epoch, Membership, VolumeId};
@@ -30,9 +31,19 @@ pub struct ServerList {
     nodes: Vec<NodeClient>,
 }
 
+/// A volume's servers, and its role at the same moment.
+#[derive(Clone, Debug, Default)]
+pub struct RunningServers {
+    pub servers: Vec<ServerReport>,
+    /// The volume that this one follows.
+    pub source: Option<VolumeId>,
+    /// The writer that a follower's relay has reported in the last seconds.
+    pub source_writer: Option<SourceWriter>,
+}
+
 /// The answers of a write quorum.
 struct Listed {
-    servers: Vec<ServerReport>,
+    running: RunningServers,
     /// The numbers of the epochs for which a segment has a running lease.
     leased_epochs: Vec<u64>,
 }
@@ -98,7 +109,7 @@ impl ServerList {
     /// # Errors
     /// No write quorum answers.
     pub async fn servers(&self) -> Result<Vec<ServerReport>, NoQuorum> {
-        Ok(self.list().await?.servers)
+        Ok(self.list().await?.running.servers)
     }
 
     /// Like [`Self::servers`], but without a writer that has stopped or whose lease is over.
@@ -106,12 +117,22 @@ impl ServerList {
     /// # Errors
     /// No write quorum answers.
     pub async fn running_servers(&self) -> Result<Vec<ServerReport>, NoQuorum> {
+        Ok(self.running().await?.servers)
+    }
+
+    /// Like [`Self::running_servers`], with the volume's role.
+    ///
+    /// # Errors
+    /// No write quorum answers.
+    pub async fn running(&self) -> Result<RunningServers, NoQuorum> {
         let Listed {
-            mut servers,
+            mut running,
             leased_epochs,
         } = self.list().await?;
-        servers.retain(|server| server.is_replica() || leased_epochs.contains(&server.epoch));
-        Ok(servers)
+        running
+            .servers
+            .retain(|server| server.is_replica() || leased_epochs.contains(&server.epoch));
+        Ok(running)
     }
 
     async fn list(&self) -> Result<Listed, NoQuorum> {
@@ -174,8 +195,17 @@ impl ServerList {
             if outlooks.has_quorum(moment) {
                 let mut servers = outlooks.servers(moment);
                 servers.retain(|server| !is_switchover(server));
+                let source = outlooks.source(moment);
+                let relay = outlooks.followers(moment).into_iter().find(|listing| {
+                    listing.is_current()
+                        && (listing.report.volume, Some(listing.report.source)) == (self.volume, source)
+                });
                 return Ok(Listed {
-                    servers,
+                    running: RunningServers {
+                        servers,
+                        source,
+                        source_writer: relay.and_then(|listing| listing.report.writer),
+                    },
                     leased_epochs,
                 });
             }

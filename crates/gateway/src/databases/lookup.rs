@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use client::ServerList;
-use quorum::succession::ServerReport;
+use client::{RunningServers, ServerList};
 use tokio::time::{sleep, timeout};
 
 use super::Database;
@@ -45,11 +44,7 @@ struct Nodes {
     version: String,
 }
 
-async fn look_up(
-    database: &Database,
-    routes: &Routes,
-    nodes: &mut Option<Nodes>,
-) -> Result<Vec<ServerReport>> {
+async fn look_up(database: &Database, routes: &Routes, nodes: &mut Option<Nodes>) -> Result<RunningServers> {
     let table = routes.table().context("there are no routes")?;
     let write_config = || {
         let route = table
@@ -60,21 +55,21 @@ async fn look_up(
     // A monitor's attempts must not keep a sleeper's segments open.
     let is_only_monitored = database.users.get() == 0 && database.view.borrow().writer.is_none();
     if is_only_monitored && ServerList::is_unowned(&write_config()?).await? {
-        return Ok(Vec::new());
+        return Ok(RunningServers::default());
     }
     if let Some(Nodes { list, version }) = nodes {
         if *version != table.source.version {
             version.clone_from(&table.source.version);
             write_config()?;
         }
-        if let Ok(servers) = list.running_servers().await {
+        if let Ok(servers) = list.running().await {
             return Ok(servers);
         }
         // Members may have been replaced.
         *nodes = None;
     }
     let list = ServerList::locate(&write_config()?).await?;
-    let servers = list.running_servers().await?;
+    let servers = list.running().await?;
     *nodes = Some(Nodes {
         list,
         version: table.source.version.clone(),
@@ -83,12 +78,12 @@ async fn look_up(
 }
 
 /// After a failure, the last known servers stay in use.
-fn publish(database: &Database, outcome: &Result<Vec<ServerReport>>, asked_at: Instant) {
+fn publish(database: &Database, outcome: &Result<RunningServers>, asked_at: Instant) {
     let name = &database.name;
     database.view.send_if_modified(|view| {
         let before = view.clone();
         match outcome {
-            Ok(reports) => view.record_lookup(reports, asked_at),
+            Ok(running) => view.record(running, asked_at),
             Err(error) => view.lookup_problem = Some(error.to_string().replace('\n', " ")),
         }
         if let (None, Some(problem)) = (&before.lookup_problem, &view.lookup_problem) {

@@ -3,10 +3,14 @@
 use std::net::Ipv6Addr;
 use std::time::{Duration, Instant};
 
+use client::RunningServers;
 use quorum::succession::{ServerReport, ServerState};
+use types::VolumeId;
 
 /// How long the nodes may take to list a new writer in place of its predecessor.
 pub const ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(2);
+/// How long to hold a follower's clients after the writer of either region has ended, because a switchover may make it the primary.
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Server {
@@ -47,15 +51,51 @@ impl Server {
 pub struct View {
     /// From the nodes' last answer.
     pub writer: Option<Server>,
-    /// The streaming ones.
+    /// The streaming ones, or else the waiting ones of a follower.
     pub replicas: Vec<Server>,
     /// The supervisor's last answer and its time, until the nodes know as much.
     pub woken: Option<(Server, Instant)>,
     pub lookup_problem: Option<String>,
     pub wake_problem: Option<String>,
+    /// The volume that the database follows, and the address of the writer there.
+    pub source: Option<VolumeId>,
+    pub source_writer: Option<String>,
+    /// The first lookup that has found no writer in either region, if an earlier one has found one.
+    pub writer_lost_at: Option<Instant>,
 }
 
 impl View {
+    pub fn record(&mut self, running: &RunningServers, asked_at: Instant) {
+        let has_writer = |view: &View| view.writer.is_some() || view.source_writer.is_some();
+        let had_writer = has_writer(self);
+        self.record_lookup(&running.servers, asked_at);
+        self.source = running.source;
+        if self.source.is_some() && self.replicas.is_empty() {
+            // All replicas of a follower wait while the link is cut, and there is no writer to fall back on.
+            let waiting = running
+                .servers
+                .iter()
+                .filter(|report| report.state == ServerState::Waiting);
+            self.replicas = waiting.filter_map(Server::of).collect();
+        }
+        let writer = running.source_writer.as_ref();
+        self.source_writer = writer.map(|writer| Server::new(&writer.host, writer.port, None).address);
+        if has_writer(self) {
+            self.writer_lost_at = None;
+        } else if had_writer {
+            self.writer_lost_at = Some(asked_at);
+        }
+    }
+
+    /// Returns the source of a follower, unless a switchover may be in progress.
+    pub fn settled_source(&self, now: Instant) -> Option<VolumeId> {
+        let is_settled = self
+            .writer_lost_at
+            .is_none_or(|at| now >= at + SWITCHOVER_TIMEOUT);
+        self.source
+            .filter(|_| is_settled && self.lookup_problem.is_none())
+    }
+
     pub fn record_lookup(&mut self, reports: &[ServerReport], asked_at: Instant) {
         let streams =
             |report: &&ServerReport| report.state == ServerState::Streaming && report.claim.is_none();
@@ -133,6 +173,27 @@ mod tests {
         assert!(!supersedes(&[writer(1, 6)]));
         assert!(!supersedes(&[writer(2, 4)]));
         assert!(!supersedes(&[writer(2, 6), report(ServerState::Streaming, 1, 6)]));
+    }
+
+    #[test]
+    fn a_follower_is_unsettled_only_for_a_while_after_the_end_of_a_writer() {
+        let (now, source) = (Instant::now(), Some(VolumeId::random()));
+        let follower = RunningServers {
+            source,
+            ..RunningServers::default()
+        };
+        let primary = RunningServers {
+            servers: vec![report(ServerState::Writer, 1, 1)],
+            ..RunningServers::default()
+        };
+        let mut view = View::default();
+        view.record(&follower, now);
+        assert_eq!(view.settled_source(now), source);
+        view.record(&primary, now);
+        assert_eq!(view.settled_source(now), None);
+        view.record(&follower, now);
+        assert_eq!(view.settled_source(now), None);
+        assert_eq!(view.settled_source(now + SWITCHOVER_TIMEOUT), source);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use api::READER_SUFFIX;
 use tokio::time::{sleep, timeout};
 
 use super::Gateway;
@@ -101,6 +102,7 @@ impl Hold<'_> {
             let mut views = self.visit.database.view.subscribe();
             let view = views.borrow_and_update().clone();
             let login = Login::new(self.gateway, origin, startup.clone(), &destination)?;
+            self.refuse_writer_of_follower(&destination).await?;
             if let Some(placement) = self.try_servers(&login, view).await? {
                 return Ok(placement);
             }
@@ -124,6 +126,30 @@ impl Hold<'_> {
             }
             let _ = timeout(LOOKUP_TIMEOUT, database.looked_up_since(self.began)).await;
         }
+    }
+
+    /// A follower gets no writer by waiting. With this error, a driver that knows both regions' gateways tries the other one.
+    async fn refuse_writer_of_follower(&self, destination: &Destination) -> Result<(), Refusal> {
+        let database = &self.visit.database;
+        if destination.is_reader || database.view.borrow().settled_source(Instant::now()).is_none() {
+            return Ok(());
+        }
+        // It may just have been promoted.
+        database.looked_up_since(self.began).await;
+        let (view, name) = (database.view.borrow(), &database.name);
+        let Some(source) = view.settled_source(Instant::now()) else {
+            return Ok(());
+        };
+        let writer = view.source_writer.as_ref();
+        let writer = writer.map_or_else(String::new, |address| format!("; the writer is at {address}"));
+        let message = format!(
+            "database \"{name}\" follows volume {source} in another region, and has only readers here{writer}"
+        );
+        Err(
+            Refusal::new(sqlstate::CANNOT_CONNECT_NOW, message).with_hint(format!(
+                "Connect to the gateway of the primary's region, or to \"{name}{READER_SUFFIX}\"."
+            )),
+        )
     }
 
     async fn try_servers(&mut self, login: &Login<'_>, mut view: View) -> Result<Option<Placement>, Refusal> {
@@ -200,7 +226,9 @@ impl Hold<'_> {
                 self.last_failure = None;
                 return Err(self.unavailable("it is not awake, and this role does not wake it"));
             }
-        } else if destination.route.is_managed {
+        } else if destination.route.is_managed
+            && (destination.is_reader || database.view.borrow().source.is_none())
+        {
             database.request_wake();
         }
         Ok(())

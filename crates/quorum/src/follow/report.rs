@@ -13,6 +13,8 @@ pub const MAX_FOLLOWERS: usize = 16;
 pub const MAX_MESSAGE_BYTES: usize = 1024;
 /// How long a report shows that its relay is running.
 const CURRENT_FOR: Duration = Duration::from_secs(5);
+/// How long a source lists a silent follower, which may have been deleted.
+const LISTED_FOR: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -89,6 +91,13 @@ impl FollowerListing {
     /// Whether the relay has reported in the last seconds.
     pub fn is_current(&self) -> bool {
         self.age < CURRENT_FOR
+    }
+
+    /// Whether this is the report of a follower of `volume`, which itself follows `source`. After a switchover, the segments still
+    /// have the last report of the new primary.
+    pub fn is_follower_of(&self, volume: VolumeId, source: Option<VolumeId>) -> bool {
+        self.report.source == volume
+            && (self.is_current() || (self.age < LISTED_FOR && Some(self.report.volume) != source))
     }
 
     /// Returns the state for users. It is `silent` if the relay has stopped, or cannot reach the segment.

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use anyhow::{Result, bail};
+use api::Regions;
 use clap::Subcommand;
 use client::{LocateError, LocatedVolume, SegmentStatus, locate_volume, with_name_lock};
 use quorum::QuorumSet;
@@ -25,6 +26,7 @@ use super::upgrade::{self, UpgradeFlags};
 use super::volumes::{self, Create, Delete};
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text, report_problems, table};
+use crate::regions;
 use crate::survey::missing_copies;
 
 #[derive(Subcommand, Debug)]
@@ -69,7 +71,7 @@ pub enum VolumeCommand {
         after_help = "Example:\n  quorumctl --nodes NODES --volume shop volume delete\n\nThe volume's writer must be stopped. The exit status is 1 if a member could not be deleted: repeat the command when\nits node is back."
     )]
     Delete(Delete),
-    /// Show the volume's identity, members, shares, epoch and owner, and whether it can be written to
+    /// Show the volume's identity, role, followers, members, shares, epoch and owner, and whether it can be written to
     #[command(
         after_help = "Example:\n  quorumctl --nodes 10.0.0.1:7101,10.0.0.2:7101 volume show\n\nThe exit status is 1 if the volume lacks copies."
     )]
@@ -178,6 +180,7 @@ struct VolumeRow {
     share_count: ShareCount,
     is_splitting: bool,
     shares: Vec<ShareRow>,
+    regions: Regions,
 }
 
 #[derive(Serialize, Debug)]
@@ -274,6 +277,7 @@ impl VolumeRow {
             share_count: membership.share_count,
             is_splitting: membership.is_splitting(),
             shares: ShareRow::all_of(located),
+            regions: regions::describe(located),
         }
     }
 
@@ -310,7 +314,8 @@ impl VolumeRow {
             ),
         ];
         let facts: String = facts
-            .iter()
+            .into_iter()
+            .chain(regions::facts(&self.regions))
             .map(|(name, value)| format!("{name:<11} {value}\n"))
             .collect();
         if self.share_count > ShareCount::ONE {

@@ -3,6 +3,7 @@
 use std::io::{IsTerminal, stdin};
 
 use anyhow::{Context, Result, bail, ensure};
+use api::Regions;
 use clap::Args;
 use client::{
     ListedVolume, LocatedVolume, NodeReport, SegmentStatus, VolumeList, create_volume_with_shares,
@@ -18,6 +19,7 @@ use super::quota::QuotaFlag;
 use super::shares::{ArchiveFlag, CONSEQUENCES};
 use crate::invocation::Invocation;
 use crate::output::{ask, bytes, print_json, print_text, report_problems, table};
+use crate::regions;
 use crate::survey::Survey;
 
 #[derive(Args, Debug)]
@@ -58,8 +60,9 @@ struct ListRow {
     size_bytes: u64,
     /// While a split is in progress, its aim.
     share_count: ShareCount,
-    /// The writer, while its lease lasts.
+    /// The writer, or a follower's relay, while its lease lasts.
     owner: Option<String>,
+    regions: Regions,
 }
 
 impl ListRow {
@@ -97,6 +100,17 @@ impl ListRow {
             vdl: found.iter().map(|status| status.vdl.0).max().unwrap_or(0),
             size_bytes: sizes.max().unwrap_or(0),
             owner: held.and_then(|status| Some(status.owner.as_ref()?.to_string())),
+            regions: located.as_ref().map(regions::describe).unwrap_or_default(),
+        }
+    }
+
+    fn role(&self) -> String {
+        let role = regions::role_name(self.regions.role);
+        match (&self.regions.source, self.regions.followers.len()) {
+            (Some(source), _) => format!("{role} of {}", source.volume),
+            (None, 0) => role.to_owned(),
+            (None, 1) => format!("{role}, 1 follower"),
+            (None, count) => format!("{role}, {count} followers"),
         }
     }
 
@@ -127,11 +141,15 @@ pub async fn list(invocation: &Invocation<'_>) -> Result<bool> {
     if invocation.json {
         print_json(&rows)?;
     } else {
-        let cells: Vec<Vec<String>> = rows.iter().map(ListRow::cells).collect();
-        print_text(&table(
-            &["VOLUME", "NAME", "STATE", "MEMBERS", "VDL", "SIZE", "WRITER"],
-            &cells,
-        ))?;
+        let mut header = vec!["VOLUME", "NAME", "STATE", "MEMBERS", "VDL", "SIZE", "WRITER"];
+        let mut cells: Vec<Vec<String>> = rows.iter().map(ListRow::cells).collect();
+        if rows.iter().any(|row| row.regions != Regions::default()) {
+            header.push("ROLE");
+            for (cells, row) in cells.iter_mut().zip(&rows) {
+                cells.push(row.role());
+            }
+        }
+        print_text(&table(&header, &cells))?;
     }
     let silent = survey
         .own()

@@ -48,6 +48,8 @@ pub struct Situation<'a> {
     pub is_wanted: bool,
     /// Whether a planned failover needs a replica, whatever the policy says.
     pub needs_replica: bool,
+    /// Whether the volume follows one in another region, so that it can have only replicas.
+    pub is_follower: bool,
     pub computes: &'a BTreeMap<Slot, Report>,
     pub lease: Lease,
     /// No compute can use more cores than its machine has. Pods report their own number.
@@ -55,12 +57,13 @@ pub struct Situation<'a> {
 }
 
 impl Situation<'_> {
-    /// Returns all computes but one.
-    fn others(&self, writer: Slot) -> impl Iterator<Item = (Slot, &Report)> {
+    /// Returns all computes but the writer, if there is one.
+    fn others(&self, writer: impl Into<Option<Slot>>) -> impl Iterator<Item = (Slot, &Report)> {
+        let writer = writer.into();
         self.computes
             .iter()
             .map(|(slot, report)| (*slot, report))
-            .filter(move |(slot, _)| *slot != writer)
+            .filter(move |(slot, _)| Some(*slot) != writer)
     }
 
     fn free_slot(&self) -> Slot {
@@ -83,7 +86,7 @@ impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Command::Start(slot, StartAs::Writer) => write!(f, "starting compute {slot} as the writer"),
-            Command::Start(slot, StartAs::Replica { .. }) => {
+            Command::Start(slot, StartAs::Replica { .. } | StartAs::FollowerReplica) => {
                 write!(f, "starting compute {slot} as a replica")
             }
             Command::Order(slot, Order::StopIfIdle(_)) => write!(f, "stopping compute {slot} if it is idle"),

@@ -1,4 +1,4 @@
-//! The life of a database: wake, keep a writer, stop.
+//! The life of a database: wake, keep a writer, stop. A follower keeps a replica instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,6 +36,7 @@ pub struct Planner {
     /// Whether the writer was asked to stop for a sleep, and has not refused.
     is_falling_asleep: bool,
     is_restarting: bool,
+    is_follower: bool,
     /// The compute that was last seen as the writer, or started as one.
     writer: Option<Slot>,
     writerless_since: Option<Monotonic>,
@@ -72,7 +73,9 @@ impl Planner {
 
     /// Records that a compute could not be started, or has ended without an order.
     pub fn note_failure(&mut self, now: Monotonic, slot: Slot, reason: String) {
-        if self.writer.is_none_or(|writer| writer == slot) {
+        if self.is_follower {
+            self.replicas.backoff.fail(now, reason);
+        } else if self.writer.is_none_or(|writer| writer == slot) {
             self.backoff.fail(now, reason);
             self.is_falling_asleep = false;
         } else {
@@ -80,9 +83,13 @@ impl Planner {
         }
     }
 
-    /// Returns how many writers have failed in a row, and the last reason.
+    /// Returns how many writers, or replicas of a follower, have failed in a row, and the last reason.
     pub fn writer_failures(&self) -> (u32, Option<&str>) {
-        (self.backoff.failures, self.backoff.reason.as_deref())
+        let backoff = match self.is_follower {
+            true => &self.replicas.backoff,
+            false => &self.backoff,
+        };
+        (backoff.failures, backoff.reason.as_deref())
     }
 
     pub fn replica_failure(&self) -> Option<&str> {
@@ -105,6 +112,15 @@ impl Planner {
             .filter(|_| self.is_awake && !self.is_restarting && self.writerless_since.is_none())
     }
 
+    /// Returns a follower's replica to which clients can go, as of the last decision.
+    pub fn ready_replica(&self, situation: &Situation<'_>) -> Option<Slot> {
+        let mut computes = situation.computes.iter();
+        let ready = computes.find(|(_, report)| report.phase == Phase::Replica && !report.is_draining);
+        ready
+            .map(|(slot, _)| *slot)
+            .filter(|_| self.is_follower && self.is_awake && !self.is_restarting)
+    }
+
     /// Whether the writer is missing for longer than a start or a takeover usually takes.
     pub fn is_writer_overdue(&self, now: Monotonic) -> bool {
         self.writerless_since
@@ -112,14 +128,23 @@ impl Planner {
     }
 
     pub fn decide(&mut self, situation: &Situation<'_>) -> Vec<Command> {
+        let is_promoted = self.is_follower && !situation.is_follower;
         if situation.computes.is_empty() {
             self.is_restarting = false;
             if self.is_falling_asleep || !self.is_awake || !situation.may_run {
                 *self = Planner::new(false);
             }
         }
-        let has_cause =
-            situation.is_wanted || situation.policy.sleep_after_ms == 0 || !situation.computes.is_empty();
+        self.is_follower = situation.is_follower;
+        if is_promoted {
+            // The replica that the promotion has chosen gets its time to take over.
+            (self.writerless_since, self.backoff) = (None, Backoff::default());
+        }
+        // A new primary may have jobs or subscriptions.
+        let has_cause = is_promoted
+            || situation.is_wanted
+            || situation.policy.sleep_after_ms == 0
+            || !situation.computes.is_empty();
         self.is_awake = situation.may_run && (self.is_awake || has_cause);
         let mut commands = self.remove_ended(situation);
         self.observe(situation);
@@ -127,7 +152,10 @@ impl Planner {
             return commands;
         }
         commands = match self.ready_writer() {
-            Some(writer) => self.keep_running(situation, writer),
+            Some(writer) => self.keep_running(situation, Some(writer)),
+            None if self.is_awake && !self.is_restarting && self.is_follower => {
+                self.keep_running(situation, None)
+            }
             None if self.is_awake && !self.is_restarting => Vec::from_iter(self.start_writer(situation)),
             None => self.stop_all(situation),
         };
@@ -178,7 +206,10 @@ impl Planner {
             }
         }
         // A former writer may not know of its successor yet.
-        let writers = self.seen.iter().filter(|(_, seen)| seen.phase == Phase::Writer);
+        let writers = self
+            .seen
+            .iter()
+            .filter(|(_, seen)| seen.phase == Phase::Writer && !self.is_follower);
         match writers.max_by_key(|(slot, seen)| (seen.since, self.lease == Lease::Own(**slot))) {
             Some((slot, seen)) => {
                 (self.writer, self.writerless_since) = (Some(*slot), None);
@@ -190,9 +221,11 @@ impl Planner {
             None => {
                 self.writerless_since.get_or_insert(now);
                 self.writer = self.writer.filter(|slot| {
-                    self.seen
-                        .get(slot)
-                        .is_some_and(|seen| seen.phase != Phase::Replica)
+                    !self.is_follower
+                        && self
+                            .seen
+                            .get(slot)
+                            .is_some_and(|seen| seen.phase != Phase::Replica)
                 });
             }
         }
@@ -202,7 +235,7 @@ impl Planner {
     fn is_hung(&self, seen: &Seen, now: Monotonic) -> bool {
         let silence = seen.since.max(self.lease_since).until(now);
         match (seen.phase, self.lease) {
-            (Phase::Starting, Lease::Free) if seen.role == Some(Phase::Writer) => {
+            (Phase::Starting, Lease::Free) if seen.role == Some(Phase::Writer) && !self.is_follower => {
                 self.lease_since.until(now) >= FROZEN_TIMEOUT
             }
             // If a writer holds its lease and cannot be reached, the supervisor may be the one that is cut off.
@@ -217,11 +250,12 @@ impl Planner {
         }
     }
 
-    fn keep_running(&mut self, situation: &Situation<'_>, writer: Slot) -> Vec<Command> {
+    fn keep_running(&mut self, situation: &Situation<'_>, writer: Option<Slot>) -> Vec<Command> {
         if self.sleeps_in(situation) == Some(Duration::ZERO) {
-            self.is_falling_asleep = situation.computes.len() == 1;
+            self.is_falling_asleep = writer.is_none() || situation.computes.len() == 1;
             self.idleness.fall_asleep(situation, writer)
         } else {
+            self.is_falling_asleep = false;
             self.replicas.decide(situation, writer)
         }
     }

@@ -1,4 +1,4 @@
-//! The replicas of a database that has a writer.
+//! The replicas of a database that has a writer, or is a follower.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,20 +27,20 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    pub fn decide(&mut self, situation: &Situation<'_>, writer: Slot) -> Vec<Command> {
-        let (now, bounds, limits) = (
-            situation.now,
-            situation.policy.replicas,
-            situation.computes[&writer].limits,
-        );
+    /// A follower has no `writer`, and at least one replica.
+    pub fn decide(&mut self, situation: &Situation<'_>, writer: Option<Slot>) -> Vec<Command> {
+        let (now, mut bounds) = (situation.now, situation.policy.replicas);
+        bounds.min = bounds.min.max(writer.is_none().into());
+        let limits = writer.map(|writer| situation.computes[&writer].limits);
         let is_serving = |report: &Report| report.phase != Phase::Stopping && !report.is_draining;
         let mut serving = Vec::from_iter(situation.others(writer).filter(|(_, report)| is_serving(report)));
         // The first ones may take over, and the last ones are drained.
         serving.sort_by_key(|(_, report)| (report.phase != Phase::Replica, report.is_outdated));
-        let is_writer_outdated = situation.computes[&writer].is_outdated;
+        let is_writer_outdated = writer.is_some_and(|writer| situation.computes[&writer].is_outdated);
         let target = self
             .scaling
             .target(situation, serving.len() as u32)
+            .max(bounds.min)
             .max((situation.needs_replica || is_writer_outdated).into()) as usize;
         self.added = situation.others(writer).map(|(slot, _)| slot).collect();
         for (slot, _) in serving.iter().take(bounds.min as usize) {
@@ -54,7 +54,7 @@ impl Replicas {
             } else if report
                 .limits
                 .iter()
-                .zip(limits)
+                .zip(limits.unwrap_or(report.logged_limits))
                 .any(|(own, writers)| *own < writers)
             {
                 // The writer has restarted with higher limits, so PostgreSQL has paused this replica's redo.
@@ -63,22 +63,28 @@ impl Replicas {
                 commands.push(Command::Order(*slot, Order::Drain));
             }
         }
-        if commands.is_empty() {
+        if commands.is_empty()
+            && let Some(writer) = writer
+        {
             commands.extend(self.rollout.promote(situation, writer));
         }
         let needs_spare = Rollout::needs_spare(situation, writer, target);
         if serving.len() < target || needs_spare {
             self.incomplete_at = now;
             let is_required = serving.len() < bounds.min as usize;
-            let has_room = situation.computes.len() <= bounds.max as usize;
+            let has_room = situation.others(writer).count() < bounds.max as usize;
             if (is_required || situation.needs_replica || needs_spare || has_room)
-                && self.backoff.is_over(now, situation.needs_replica)
+                && self.backoff.is_over(
+                    now,
+                    situation.needs_replica || (writer.is_none() && situation.is_wanted),
+                )
             {
                 let slot = situation.free_slot();
                 if !is_required {
                     self.added.insert(slot);
                 }
-                commands.push(Command::Start(slot, StartAs::Replica { limits }));
+                let role = limits.map_or(StartAs::FollowerReplica, |limits| StartAs::Replica { limits });
+                commands.push(Command::Start(slot, role));
             }
         }
         if self.incomplete_at.until(now) >= STABLE_AFTER {
@@ -87,7 +93,7 @@ impl Replicas {
         commands
     }
 
-    fn stop_drained(&mut self, situation: &Situation<'_>, writer: Slot) -> Vec<Command> {
+    fn stop_drained(&mut self, situation: &Situation<'_>, writer: Option<Slot>) -> Vec<Command> {
         let (earlier, mut commands) = (std::mem::take(&mut self.draining_since), Vec::new());
         for (slot, report) in situation.others(writer) {
             if report.is_draining && report.phase == Phase::Replica {

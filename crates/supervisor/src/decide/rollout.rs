@@ -29,9 +29,9 @@ fn is_current_replica(report: &Report) -> bool {
 
 impl Rollout {
     /// Whether to start a replica even beyond the policy's maximum. Only one is added to the `target` number.
-    pub fn needs_spare(situation: &Situation<'_>, writer: Slot, target: usize) -> bool {
+    pub fn needs_spare(situation: &Situation<'_>, writer: Option<Slot>, target: usize) -> bool {
         match situation.others(writer).count() {
-            0 => situation.computes[&writer].is_outdated,
+            0 => writer.is_some_and(|writer| situation.computes[&writer].is_outdated),
             replicas => replicas == target && situation.others(writer).any(|(_, report)| report.is_outdated),
         }
     }

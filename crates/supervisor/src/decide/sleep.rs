@@ -50,9 +50,11 @@ impl Idleness {
     }
 
     /// Returns the next step toward a sleep. The writer stops last, or else a replica would take over.
-    pub fn fall_asleep(&self, situation: &Situation<'_>, writer: Slot) -> Vec<Command> {
+    pub fn fall_asleep(&self, situation: &Situation<'_>, writer: Option<Slot>) -> Vec<Command> {
         let required = self.required(situation);
-        if situation.computes.len() == 1 {
+        if let Some(writer) = writer
+            && situation.computes.len() == 1
+        {
             return vec![Command::Order(writer, Order::StopIfIdle(required))];
         }
         let orders = situation.others(writer).filter_map(|(slot, report)| {

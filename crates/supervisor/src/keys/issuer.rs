@@ -101,6 +101,11 @@ impl Keys {
         self.secret.derive(&format!("password {volume} {generation}"))[..PASSWORD_DIGITS].to_owned()
     }
 
+    /// Returns the password of the role with which replicas connect to their writer.
+    pub fn replication_password(&self, volume: VolumeId) -> String {
+        self.secret.derive(&format!("replication password {volume}"))
+    }
+
     /// Returns the key with which gateways sign the headers for a database's servers.
     pub fn gateway_key(&self, volume: VolumeId) -> String {
         self.secret.derive(&format!("gateway key {volume}"))
@@ -119,7 +124,7 @@ impl Keys {
                 token: self.token(volume, Role::Compute, &terms)?,
                 server: self.server_certificate("compute", &[format!("{volume}.compute.invalid")], &terms)?,
                 gateway_key: self.gateway_key(volume),
-                replication_password: self.secret.derive(&format!("replication password {volume}")),
+                replication_password: self.replication_password(volume),
             })
         })
     }

@@ -81,6 +81,7 @@ impl Service {
             let (has_parameters, mut restarts) = (!parameters.is_empty(), false);
             if has_parameters || hba.is_some() || ident.is_some() {
                 require_running(&record)?;
+                service.require_primary(&record)?;
                 let (writer, _demand) = database.await_writer().await?;
                 let alteration = Alteration::Settings {
                     parameters,
@@ -152,6 +153,7 @@ impl Service {
     pub async fn failover(&self, name: &DatabaseName, request: Failover) -> Result<api::Database, Problem> {
         self.operate(name, |service, database| async move {
             let (volumes, to) = (&service.parts.volumes, request.to.as_deref());
+            service.require_primary(&database.record())?;
             if database.record().policy.is_managed {
                 return service.fail_over_computes(&database, to).await;
             }
@@ -221,6 +223,7 @@ impl Service {
             let database = service.find(&name).await?;
             let record = database.record();
             require_running(&record)?;
+            service.require_primary(&record)?;
             service
                 .set_password(&database, record.password_generation + 1)
                 .await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use agent::messages::{Phase, Report, Spec};
+use agent::messages::{Credentials, Phase, Report, Spec};
 use api::Problem;
 use client::lease_clock;
 use tokio::time::{sleep, timeout};
@@ -55,6 +55,7 @@ pub(super) async fn run(parts: Arc<Parts>, database: Arc<Database>) {
     tokio::select! {
         () = control.run() => {}
         () = follow_servers(&parts, &database) => {}
+        () = follow_role(&parts, &database) => {}
         () = database.retired.notified() => database.meter.lock().remove(),
     }
 }
@@ -71,6 +72,20 @@ async fn follow_servers(parts: &Parts, database: &Database) {
             None
         };
         *database.servers.lock() = servers.filter(|_| is_awake());
+    }
+}
+
+/// Begins a round when the volume becomes a follower or the primary, also while the database sleeps.
+async fn follow_role(parts: &Parts, database: &Database) {
+    let mut sources = parts.volumes.watch_sources();
+    let mut was_follower = sources.borrow().contains_key(&database.volume);
+    while sources
+        .wait_for(|sources| sources.contains_key(&database.volume) != was_follower)
+        .await
+        .is_ok()
+    {
+        was_follower = !was_follower;
+        database.changed.notify_one();
     }
 }
 
@@ -116,6 +131,7 @@ impl Control<'_> {
                 && (record.stage == Stage::Ready || (record.stage == Stage::Creating && is_pursued)),
             is_wanted,
             needs_replica: database.replica_demand.exists(),
+            is_follower: self.parts.volumes.source(database.volume).is_some(),
             computes: &computes,
             lease: self.lease(&record, &computes),
             machine_cores: self.machine_cores,
@@ -124,7 +140,7 @@ impl Control<'_> {
         let urgent_since = self.urgent_since.take().unwrap_or_else(Instant::now);
         let mut pause = match status.is_awake {
             false if computes.is_empty() => Duration::MAX,
-            true if !is_wanted || status.writer.is_some() || status.problem.is_some() => INTERVAL,
+            true if !is_wanted || status.ready.is_some() || status.problem.is_some() => INTERVAL,
             _ => {
                 self.urgent_since = Some(urgent_since);
                 (urgent_since.elapsed() / URGENT_DIVISOR).clamp(URGENT_INTERVAL, INTERVAL)
@@ -162,9 +178,10 @@ impl Control<'_> {
         let mut planner = self.database.planner.lock();
         let commands = planner.decide(situation);
         let (writer, (failures, failure)) = (planner.ready_writer(), planner.writer_failures());
+        let ready = writer.or_else(|| planner.ready_replica(situation));
         let problem = match &*self.database.servers.lock() {
             Some(Err(problem)) => Some(problem.to_string()),
-            _ if writer.is_some() => None,
+            _ if ready.is_some() => None,
             _ if situation.lease == Lease::Foreign => Some(HELD_ELSEWHERE.to_owned()),
             _ => situation
                 .computes
@@ -179,6 +196,7 @@ impl Control<'_> {
             is_awake: planner.is_awake(),
             computes: situation.computes.clone(),
             writer,
+            ready,
             sleeps_in: planner.sleeps_in(situation),
             failures,
             is_held_elsewhere: situation.lease == Lease::Foreign && planner.is_writer_overdue(situation.now),
@@ -215,6 +233,7 @@ impl Control<'_> {
     }
 
     fn spec(&self, record: &Record, slot: Slot) -> Result<Spec, Problem> {
+        let keys = &self.parts.keys;
         let may_succeed = self.database.planner.lock().may_succeed(slot);
         Ok(Spec {
             volume: record.volume,
@@ -225,11 +244,10 @@ impl Control<'_> {
             superuser: record.superuser.clone(),
             failover_priority: may_succeed.into(),
             policy: record.policy.clone(),
-            credentials: self
-                .parts
-                .keys
-                .credentials(record.volume)
-                .map_err(Problem::unavailable)?,
+            credentials: Credentials {
+                replication_password: keys.replication_password(record.password_volume()),
+                ..keys.credentials(record.volume).map_err(Problem::unavailable)?
+            },
         })
     }
 

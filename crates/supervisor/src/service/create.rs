@@ -27,6 +27,7 @@ fn new_record(name: DatabaseName, postgres: PgMajor, policy: Policy) -> Record {
         policy,
         superuser: DEFAULT_SUPERUSER.to_owned(),
         password_generation: 1,
+        password_volume: None,
         binding: Binding::default(),
     }
 }
@@ -145,7 +146,6 @@ impl Service {
     }
 
     pub async fn adopt(&self, request: Adopt) -> Result<Access, Problem> {
-        let mut policy = Policy::default().with(request.policy.clone())?;
         let superuser = request
             .superuser
             .clone()
@@ -187,6 +187,12 @@ impl Service {
                     other.record().name
                 )));
             }
+            let inherited = match volumes.source(volume) {
+                Some(source) => volumes.source_record(&source).await?,
+                None => None,
+            };
+            let base = inherited.as_ref().map(|source| source.policy.clone());
+            let mut policy = base.unwrap_or_default().with(request.policy.clone())?;
             if request.policy.is_managed.is_none() {
                 policy.is_managed = volumes
                     .servers(volume)
@@ -200,8 +206,12 @@ impl Service {
             let record = Record {
                 volume,
                 stage: Stage::Ready,
-                superuser,
-                password_generation: 0,
+                superuser: match &inherited {
+                    Some(source) if request.superuser.is_none() => source.superuser.clone(),
+                    _ => superuser,
+                },
+                password_generation: inherited.as_ref().map_or(0, |source| source.password_generation),
+                password_volume: inherited.as_ref().map(Record::password_volume),
                 ..new_record(name, postgres, policy)
             };
             if record.policy.is_managed {
@@ -325,7 +335,10 @@ impl Service {
         let (writer, _demand) = database.await_writer().await?;
         let alteration = Alteration::Password {
             role: APP.to_owned(),
-            password: self.parts.keys.password(database.volume, generation),
+            password: self
+                .parts
+                .keys
+                .password(database.record().password_volume(), generation),
             create: true,
         };
         self.parts

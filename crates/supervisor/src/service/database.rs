@@ -29,6 +29,8 @@ pub(super) struct Status {
     pub is_awake: bool,
     pub computes: BTreeMap<Slot, Report>,
     pub writer: Option<Slot>,
+    /// The compute that a wake waits for: the writer, or a replica of a follower.
+    pub ready: Option<Slot>,
     pub sleeps_in: Option<Duration>,
     pub failures: u32,
     /// Whether another server has kept the writer from starting for a while.
@@ -151,17 +153,17 @@ impl Database {
         found
     }
 
-    /// Wakes the database for an operation, and keeps it awake as long as the guard lives.
+    /// Wakes the database for an operation, and keeps it awake as long as the guard lives. A follower has only a replica.
     pub async fn await_writer(&self) -> Result<(Slot, DemandGuard<'_>), Problem> {
         let (demand, failures) = (self.writer_demand.add(), self.status.borrow().failures);
         let is_settled = |status: &Status| {
-            status.writer.is_some()
+            status.ready.is_some()
                 || status.is_held_elsewhere
                 || status.failures >= failures + MAX_FAILED_STARTS
         };
         let writer = self
             .wait(OPERATION_TIMEOUT, |status| {
-                is_settled(status).then_some(status.writer)
+                is_settled(status).then_some(status.ready)
             })
             .await;
         let writer = writer.flatten().ok_or_else(|| self.no_writer())?;

@@ -94,7 +94,7 @@ impl Service {
     pub fn access_of(&self, record: &Record) -> Access {
         let (keys, gateway) = (&self.parts.keys, &self.parts.gateway);
         let password = (record.password_generation > 0)
-            .then(|| keys.password(record.volume, record.password_generation));
+            .then(|| keys.password(record.password_volume(), record.password_generation));
         Access {
             name: record.name.clone(),
             volume: record.volume.0,
@@ -146,6 +146,7 @@ impl Service {
                 ..usage
             },
             layout,
+            regions: self.parts.volumes.regions(record.volume),
             name: record.name,
             origin: record.origin,
             policy: record.policy,
@@ -195,7 +196,7 @@ pub(super) fn state(record: &Record, status: &Status) -> State {
         Stage::Ready if !record.policy.is_managed => State::Unmanaged,
         Stage::Ready if !status.is_awake => State::Sleeping,
         Stage::Ready if status.problem.is_some() => State::Failing,
-        Stage::Ready if status.writer.is_some() || is_leaving => State::Awake,
+        Stage::Ready if status.ready.is_some() || is_leaving => State::Awake,
         Stage::Ready => State::Starting,
     }
 }
@@ -239,7 +240,7 @@ fn awake_reasons(record: &Record, status: &Status) -> Vec<AwakeReason> {
         detail,
     };
     match status.sleeps_in {
-        _ if status.writer.is_none() => {}
+        _ if status.ready.is_none() => {}
         None => reasons.push(reason("policy", "the policy never lets it sleep".to_owned())),
         Some(left) if reasons.is_empty() => reasons.push(reason(
             "recent_use",

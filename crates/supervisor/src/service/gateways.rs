@@ -47,7 +47,7 @@ impl Service {
                 port: report.port?,
             })
         };
-        let woken = database.wait(WAKE_TIMEOUT, |status| match status.writer {
+        let woken = database.wait(WAKE_TIMEOUT, |status| match status.ready {
             Some(slot) => Some(address(&status.computes[&slot])),
             None => (status.failures > failures || !status.is_awake).then_some(None),
         });

@@ -12,6 +12,7 @@ mod describe;
 mod endpoint;
 mod gateways;
 mod meter;
+mod regions;
 mod registry;
 mod storage;
 mod turns;

@@ -50,7 +50,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Starts the tasks of all databases, and those that find, heal and grow volumes.
+    /// Starts the tasks of all databases, and those that find, heal and grow volumes, and relay the log to followers.
     pub fn run(parts: Parts) -> Service {
         let service = Service {
             parts: Arc::new(parts),
@@ -64,6 +64,8 @@ impl Service {
             .send_modify(|registry| registry.is_loaded = !registry.databases.is_empty());
         tokio::spawn(service.parts.volumes.clone().keep_healing());
         tokio::spawn(service.parts.volumes.clone().keep_growing());
+        tokio::spawn(service.parts.volumes.clone().keep_relaying());
+        tokio::spawn(service.clone().keep_copying_passwords());
         tokio::spawn(service.clone().keep_discovering());
         service
     }

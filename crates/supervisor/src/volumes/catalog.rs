@@ -208,6 +208,12 @@ impl Catalog {
     }
 }
 
+/// Returns the record of a volume on other nodes, and whether its passwords come from the secret with this fingerprint.
+pub fn foreign_record(located: &LocatedVolume, fingerprint: &str) -> Option<(Record, bool)> {
+    let Stored { record, keys } = serde_json::from_slice(&located.record()?.content).ok()?;
+    (record.volume == located.volume).then_some((record, keys == fingerprint))
+}
+
 fn is_deleting(located: &LocatedVolume) -> bool {
     let stored = located
         .record()

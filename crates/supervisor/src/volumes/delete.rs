@@ -27,6 +27,7 @@ impl Volumes {
             })
             .await?;
         }
+        self.0.relays.stop(volume).await;
         match delete_volume(&self.config(Some(volume))?, volume).await {
             Ok(_) => {}
             Err(error @ DeleteError::OwnerAlive(_)) => return Err(Problem::conflict(error)),

@@ -102,7 +102,9 @@ fn volume(survey: &Survey, record: &Record) -> Option<Volume> {
     let sizes = located
         .holders()
         .map(|(_, it)| (it.segment, it.counters.page_store_bytes));
-    matches!(record.stage, Stage::Ready | Stage::Stopped).then(|| Volume {
+    // A follower's relay carries out splits and moves as a writer does. Without one, a step would take its epoch.
+    let awaits_relay = located.membership.source().is_some() && !located.is_leased();
+    (matches!(record.stage, Stage::Ready | Stage::Stopped) && !awaits_relay).then(|| Volume {
         id: record.volume,
         membership: located.membership.clone(),
         condition: condition(located),

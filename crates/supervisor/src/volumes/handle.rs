@@ -1,5 +1,6 @@
 //! The state that all work on volumes shares, and the saving and finding of records.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,10 +8,11 @@ use std::time::{Duration, Instant};
 use api::{Diagnosis, Problem};
 use client::{ClientConfig, NodeWatch, save_record};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Mutex as AsyncMutex;
-use types::{PgMajor, VolumeId, VolumeName};
+use tokio::sync::{Mutex as AsyncMutex, watch};
+use types::{PgMajor, SourceVolume, VolumeId, VolumeName};
 
 use super::catalog::Catalog;
+use super::relays::Relays;
 use super::servers::ServerLists;
 use super::steps::Steps;
 use super::survey::Survey;
@@ -32,6 +34,8 @@ pub struct Options {
     pub growth: GrowthSettings,
     pub archive_credentials: Option<PathBuf>,
     pub archive_key: Option<PathBuf>,
+    /// The directory of the credentials for followers' sources. With `None`, the supervisor's own are valid there.
+    pub source_credentials: Option<PathBuf>,
 }
 
 /// The volumes of all databases. Every call may be canceled or repeated. The caller makes one change at a time for each name.
@@ -46,6 +50,9 @@ pub(super) struct Shared {
     pub last_diagnosis: AsyncMutex<Option<(Instant, Diagnosis)>>,
     pub server_lists: ServerLists,
     pub steps: Steps,
+    /// The source of each follower, as of the last survey that a read quorum of it has answered.
+    pub sources: watch::Sender<BTreeMap<VolumeId, SourceVolume>>,
+    pub relays: Relays,
     catalog: Mutex<Catalog>,
 }
 
@@ -62,6 +69,8 @@ impl Volumes {
             last_diagnosis: AsyncMutex::default(),
             server_lists: ServerLists::default(),
             steps: Steps::default(),
+            sources: watch::Sender::default(),
+            relays: Relays::default(),
         })))
     }
 

@@ -131,7 +131,9 @@ impl Schedule {
         mut replace_after: Duration,
         is_running: bool,
     ) -> Option<Work> {
+        // A follower is healed by its relay.
         if located.is_leased()
+            || located.membership.source().is_some()
             || !located.has_write_quorum()
             || located.members().all(|(_, status)| status.base.is_none())
         {

@@ -8,6 +8,7 @@
 //! * `healing`: the replacement of members while there is no writer
 //! * `layout`: quotas and shares
 //! * `growth`, `steps`: splits and moves
+//! * `regions`, `relays`: the roles of volumes, and the relays of followers
 //! * `quorumctl`: runs that program
 
 mod catalog;
@@ -20,6 +21,8 @@ mod healing;
 mod layout;
 mod point_in_time;
 mod quorumctl;
+mod regions;
+mod relays;
 mod servers;
 mod steps;
 mod storage;

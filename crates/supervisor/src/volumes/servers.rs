@@ -45,11 +45,16 @@ impl Volumes {
                 list
             }
         };
-        let servers = list.running_servers().await;
-        if servers.is_err() {
+        let running = list.running().await;
+        if running.is_err() {
             lists.lock().remove(&volume);
         }
-        servers.map_err(Problem::unavailable)
+        let running = running.map_err(Problem::unavailable)?;
+        if running.source != self.source(volume).map(|source| source.volume) {
+            // After a switchover, the next regular survey is seconds away.
+            self.survey(Duration::ZERO).await?;
+        }
+        Ok(running.servers)
     }
 
     /// Whether a writer may be running. Unlike [`Volumes::servers`], this opens no segment and needs no quorum of the members.

@@ -103,6 +103,7 @@ impl Volumes {
         let reports = watch.query(&config).await.map_err(Problem::unavailable)?;
         let survey = Arc::new(Survey::of(reports, began));
         *self.0.last_survey.lock() = Some(Arc::clone(&survey));
+        self.note_roles(&survey);
         Ok(survey)
     }
 }

@@ -35,6 +35,7 @@ pub fn check(world: &World, command: Command) {
                     }),
                     "a running writer gets no rival",
                 ),
+                (StartAs::FollowerReplica, _) => require(false, "a primary's replica follows its writer"),
                 (StartAs::Replica { limits }, writer) => {
                     require(
                         writer.is_some_and(|writer| writer.state.limits == limits),

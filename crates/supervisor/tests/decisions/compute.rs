@@ -24,7 +24,7 @@ pub struct Compute {
 impl Compute {
     pub fn new(role: StartAs, limit: u32, due: Monotonic) -> Compute {
         let limits = match role {
-            StartAs::Writer => [limit; 5],
+            StartAs::Writer | StartAs::FollowerReplica => [limit; 5],
             StartAs::Replica { limits } => limits,
         };
         Compute {

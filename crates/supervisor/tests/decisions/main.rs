@@ -3,6 +3,7 @@
 
 mod checkers;
 mod compute;
+mod followers;
 mod pods;
 mod world;
 

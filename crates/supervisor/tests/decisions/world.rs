@@ -178,6 +178,7 @@ impl World {
             may_run: self.may_run,
             is_wanted: self.is_client_waiting,
             needs_replica: self.needs_replica,
+            is_follower: false,
             computes: &self
                 .computes
                 .iter()

@@ -11,6 +11,9 @@ groups:
           )
       - record: pg_quorum:writer_alive
         expr: max by (volume) (pg_quorum_writer_alive)
+      # A follower has a relay in place of a writer.
+      - record: pg_quorum:in_use
+        expr: max by (volume) (pg_quorum_is_follower) == 1 or pg_quorum:writer_alive
 
       - alert: PgQuorumMetricsMissing
         expr: absent(pg_quorum_disk_free_bytes)
@@ -29,7 +32,7 @@ groups:
           remedy: Start the node, or replace it with quorumctl node replace.
 
       - alert: PgQuorumCopiesMissing
-        expr: pg_quorum:copies < 6 and on (volume) pg_quorum:writer_alive == 1
+        expr: pg_quorum:copies < 6 and on (volume) pg_quorum:in_use == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -37,7 +40,7 @@ groups:
           remedy: Start the missing nodes, or add spare ones to pg_quorum.nodes.
 
       - alert: PgQuorumQuorumAtRisk
-        expr: pg_quorum:copies < 5 and on (volume) max_over_time(pg_quorum:writer_alive[10m]) == 1
+        expr: pg_quorum:copies < 5 and on (volume) max_over_time(pg_quorum:in_use[10m]) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -53,7 +56,7 @@ groups:
           remedy: Move a member to another zone with quorumctl node replace.
 
       - alert: PgQuorumNoWriter
-        expr: pg_quorum:writer_alive == 0 and on (volume) pg_quorum_replica_priority
+        expr: pg_quorum:in_use == 0 and on (volume) pg_quorum_replica_priority
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -107,6 +110,32 @@ groups:
         annotations:
           summary: "The archive of volume {{ $labels.volume }} lacks a snapshot or WAL."
           remedy: Run quorumctl archive verify.
+
+      - alert: PgQuorumFollowerNotStreaming
+        expr: max by (follower) (pg_quorum_follower_state{state="streaming"}) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Follower {{ $labels.follower }} gets no log."
+          remedy: Run quorumctl doctor in its region, and check its relay and the link between the regions.
+
+      - alert: PgQuorumFollowerCannotContinue
+        expr: max by (follower) (pg_quorum_follower_state{state=~"diverged|gap"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Follower {{ $labels.follower }} has diverged from its source, or the log that it needs is gone."
+          remedy: Run quorumctl follower status, and then rejoin the follower or create it again.
+
+      - alert: PgQuorumFollowerLagging
+        expr: >-
+          min by (follower) (pg_quorum_follower_lag_seconds) > 60
+          and max by (follower) (pg_quorum_follower_state{state="streaming"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Follower {{ $labels.follower }} is {{ $value | humanizeDuration }} behind its source."
+          remedy: Check the link between the regions, and the follower's disks.
 
       - alert: PgQuorumDiskSpaceLow
         expr: min by (node) (pg_quorum_disk_free_bytes / pg_quorum_disk_total_bytes) < 0.1

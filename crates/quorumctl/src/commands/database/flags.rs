@@ -76,6 +76,9 @@ pub enum Request {
     /// List the databases
     List,
     /// Make an existing volume a database: the one of the same name, or --volume
+    #[command(
+        after_help = "Example:\n  quorumctl database adopt shop\n\nA follower gets the policy, superuser and password of its source's database."
+    )]
     Adopt(AdoptFlags),
     /// Print the last lines of the logs of a database's computes
     Logs {

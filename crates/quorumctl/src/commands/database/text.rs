@@ -2,13 +2,14 @@
 
 use std::num::NonZeroU64;
 
-use api::{Access, Bounds, Compute, ComputeState, Database, Layout, Policy, ShareCopies, Usage};
+use api::{Access, Bounds, Compute, ComputeState, Database, Layout, Policy, Role, ShareCopies, Usage};
 use archive::Timestamp;
 use quorum::quota::QuotaUsage;
 use serde::Serialize;
 
 use crate::commands::quota;
 use crate::output::{bytes, table};
+use crate::regions;
 
 /// Escapes the characters that control a terminal or the direction of text. Any client can write to a server's log.
 pub fn printable(text: &str) -> String {
@@ -65,7 +66,10 @@ pub fn list(databases: &[Database]) -> String {
         let connections: u32 = database.computes.iter().map(|compute| compute.connections).sum();
         vec![
             database.name.to_string(),
-            word(database.state),
+            match database.regions.role {
+                Role::Primary => word(database.state),
+                Role::Follower => format!("{}, follower", word(database.state)),
+            },
             database.postgres.to_string(),
             database.computes.len().to_string(),
             connections.to_string(),
@@ -106,6 +110,10 @@ pub fn show(database: &Database) -> String {
         field("reader URI", [&database.reader_uri]),
         field("volume", [database.volume]),
         field("branch of", origin),
+        regions::facts(&database.regions)
+            .into_iter()
+            .map(|(label, value)| field(label, [value]))
+            .collect(),
     ];
     let layout = database.layout.as_ref();
     let used = usage(&database.usage) + &layout.map(limits).unwrap_or_default();

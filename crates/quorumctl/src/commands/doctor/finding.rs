@@ -19,6 +19,8 @@ pub enum Check {
     Successor,
     Settings,
     Archive,
+    // Only for followers and their sources.
+    Regions,
     // Only for volumes that have one.
     Quota,
     Nodes,

@@ -4,11 +4,13 @@
 //! * `nodes`: answers, disks, credentials and releases
 //! * `volume`: copies, successor and settings
 //! * `shares`: zones, splits and space of a volume with shares
+//! * `regions`: the relays of a follower, or of a volume's followers
 //! * `backup`: the archive
 
 mod backup;
 mod finding;
 mod nodes;
+mod regions;
 mod shares;
 mod volume;
 

@@ -11,7 +11,7 @@ use quorum::succession::{Readiness, ServerReport};
 use serde::Deserialize;
 
 use super::finding::{Check, Finding};
-use super::{DoctorCommand, backup, shares};
+use super::{DoctorCommand, backup, regions, shares};
 use crate::commands::heal::FoundVolume;
 use crate::commands::quota::describe;
 use crate::output::bytes;
@@ -57,6 +57,7 @@ async fn examine_located(
         located,
         !command.ignore.contains(&Check::Archive),
     ));
+    findings.extend(regions::examine(located));
     findings.extend(located.quota().map(quota));
     if !command.ignore.contains(&Check::Archive) {
         findings.push(backup::examine(located, command).await);
@@ -66,7 +67,7 @@ async fn examine_located(
     } else {
         list_servers(config, located).await
     };
-    let policy = managed_policy(located);
+    let (policy, is_follower) = (managed_policy(located), located.membership.source().is_some());
     let unknown = |message, remedy| {
         [Check::Successor, Check::Settings].map(|check| Finding::unknown(check, message, remedy))
     };
@@ -79,11 +80,15 @@ async fn examine_located(
             )
         })),
         Ok(servers) if policy.is_some_and(|policy| policy.replicas.min == 0) => {
-            findings.push(Finding::ok(
-                Check::Successor,
-                "the supervisor starts a new writer after a failure",
-            ));
+            let message = match is_follower {
+                true => "the supervisor starts a writer after a promotion",
+                false => "the supervisor starts a new writer after a failure",
+            };
+            findings.push(Finding::ok(Check::Successor, message));
             findings.extend(settings(servers));
+        }
+        Ok(servers) if is_follower => {
+            findings.extend([regions::successor(located, servers), settings(servers)].concat())
         }
         Ok([]) => findings.extend(unknown(
             "no server is running",

@@ -49,6 +49,19 @@ export interface Layout {
   obstacle: string | null;
 }
 
+export interface Relay {
+  state: "streaming" | "disconnected" | "diverged" | "gap" | "silent";
+  message: string | null;
+  lag_bytes: number | null;
+  lag_ms: number | null;
+}
+
+export interface Regions {
+  role: "primary" | "follower";
+  source: { volume: string; nodes: string[]; relay: Relay } | null;
+  followers: { volume: string; name: string | null; relay: Relay }[];
+}
+
 export interface Database {
   name: string;
   volume: string;
@@ -66,6 +79,7 @@ export interface Database {
   pending_restart: string[];
   usage: Usage;
   layout: Layout | null;
+  regions: Regions;
 }
 
 export interface Access {

@@ -10,6 +10,7 @@ import { Copies } from "../database/Copies";
 import { DIALOGS, type DialogName } from "../database/dialogs";
 import { Load } from "../database/Load";
 import { Logs } from "../database/Logs";
+import { Regions } from "../database/Regions";
 import { Settings } from "../database/Settings";
 import { capitalize, moment } from "../format";
 import { link, tree } from "../tree";
@@ -29,6 +30,7 @@ interface Props {
 export function DatabasePage(props: Props) {
   const { database, databases } = props;
   const { name, state, pending_restart } = database;
+  const isFollower = database.regions.role === "follower";
   const [dialog, open] = useState<DialogName | null>(null);
   const starting = useTask();
   const start = () => starting.run(() => change("POST", `databases/${name}/start`));
@@ -41,6 +43,7 @@ export function DatabasePage(props: Props) {
           <div class="row">
             <Title>{name}</Title>
             <Badge status={state} />
+            {isFollower && <Badge status="follower" />}
           </div>
           <p class="muted">
             PostgreSQL {database.postgres} · <Origin {...props} />
@@ -49,7 +52,10 @@ export function DatabasePage(props: Props) {
         <fieldset class="row" aria-label="Actions" disabled={state === "creating" || state === "deleting"}>
           <button onClick={() => open("branch")}>Branch</button>
           <button onClick={() => open("restore")}>Restore</button>
-          <button disabled={state !== "awake" && state !== "unmanaged"} onClick={() => open("failover")}>
+          <button
+            disabled={isFollower || (state !== "awake" && state !== "unmanaged")}
+            onClick={() => open("failover")}
+          >
             Fail over
           </button>
           {state !== "stopped" && <button onClick={() => open("stop")}>Stop</button>}
@@ -96,6 +102,7 @@ function Overview({ database, databases, findings }: Props) {
     <>
       <Connect database={database} />
       {database.policy.is_managed && <Load database={database} />}
+      <Regions database={database} />
       <Copies database={database} />
       <div class="pair">
         {database.policy.is_managed ? <Computes database={database} /> : <Servers database={database} />}

@@ -89,7 +89,8 @@ export function DatabaseTable({ rows }: { rows: Row[] }) {
               <Indent depth={depth} /> <a href={link(database)}>{database.name}</a>
             </td>
             <td>
-              <Badge status={database.state} />
+              <Badge status={database.state} />{" "}
+              {database.regions.role === "follower" && <Badge status="follower" />}
             </td>
             <td>{bytes(usage.storage_bytes)}</td>
             <td>{computes.length > 0 ? number(total(computes, "connections")) : DASH}</td>

@@ -2,19 +2,22 @@
 
 import type { ComponentChildren, RenderableProps } from "preact";
 import { useEffect, useRef } from "preact/hooks";
-import type { Compute, Finding, SegmentCopy, State } from "../api/messages";
+import type { Compute, Finding, Relay, SegmentCopy, State } from "../api/messages";
 import { capitalize } from "../format";
 
 type Tone = "good" | "busy" | "quiet" | "warn" | "bad";
-type Status = State | Compute["state"] | SegmentCopy["state"] | Finding["status"];
+type Status =
+  State | Compute["state"] | SegmentCopy["state"] | Finding["status"] | Relay["state"] | "follower";
 
 export const TONES: Record<Status, Tone> = {
   awake: "good",
   complete: "good",
   closed: "good",
   ok: "good",
+  streaming: "good",
   writer: "good",
   creating: "busy",
+  follower: "busy",
   healing: "busy",
   replica: "busy",
   starting: "busy",
@@ -22,12 +25,16 @@ export const TONES: Record<Status, Tone> = {
   unmanaged: "quiet",
   behind: "warn",
   deleting: "warn",
+  disconnected: "warn",
   draining: "warn",
+  silent: "warn",
   stopped: "warn",
   stopping: "warn",
   unknown: "warn",
   damaged: "bad",
+  diverged: "bad",
   failing: "bad",
+  gap: "bad",
   missing: "bad",
   problem: "bad",
   unreachable: "bad",

@@ -1,0 +1,226 @@
+//! A managed database with a follower under a second supervisor.
+
+use api::{Access, ComputeState, Database, RelayState, Role, State};
+use deployment::capture;
+use pg_quorum_tests::service::{Options, Service, TIMEOUT, flags};
+use pg_quorum_tests::wait_for;
+
+struct Pair {
+    // The west archives in the east's directory, so it ends first.
+    west: Service,
+    east: Service,
+    /// The database `shop` in the east.
+    source: Access,
+}
+
+impl Pair {
+    /// Starts both regions, and creates the database with a table, and its follower. That is not a database yet.
+    fn start(name: &str, has_one_authority: bool) -> Pair {
+        let node_flags = flags(&["--archive-delay=1"]);
+        let options = Options {
+            archive: true,
+            node_flags: node_flags.clone(),
+            ..Options::default()
+        };
+        let east = Service::start_with(&format!("{name}-east"), options);
+        let source = east.create("shop", &["--sleep-after", "1h", "--cpu", "0.5:3"]);
+        east.psql(&source.uri, "CREATE TABLE t (n int); INSERT INTO t VALUES (1)");
+
+        let (pki, archive) = (east.cluster.layout.pki(), east.directory().join("archive"));
+        let mut options = Options {
+            node_flags: [node_flags, vec![format!("--archive={}", archive.display())]].concat(),
+            ..Options::default()
+        };
+        match has_one_authority {
+            true => options.authority = Some(pki),
+            false => options.supervisor_flags = vec![format!("--source-credentials={}", pki.display())],
+        }
+        let west = Service::start_with(&format!("{name}-west"), options);
+        let pair = Pair { west, east, source };
+        for service in [&pair.east, &pair.west] {
+            let mut remember = service.cluster.quorumctl();
+            remember.env("XDG_CONFIG_HOME", pair.east.cluster.layout.sockets());
+            capture(remember.args(["pki", "use"])).unwrap();
+        }
+        // This issues a token for the source.
+        drop(pair.east.quorumctl_for(pair.source.volume));
+        pair.wait_for_archive(&pair.east);
+        let nodes = pair.east.cluster.addresses().join(",");
+        pair.run(&pair.west, &format!("follower create --of shop --source {nodes}"))
+            .unwrap();
+        pair
+    }
+
+    /// Runs `quorumctl` for a region's nodes, with the credentials for both.
+    fn run(&self, service: &Service, arguments: &str) -> anyhow::Result<String> {
+        let supervisor = &service.supervisor;
+        let mut command = supervisor.account.command(supervisor.binaries.quorumctl());
+        command.env("XDG_CONFIG_HOME", self.east.cluster.layout.sockets());
+        command.args(["--nodes", &supervisor.nodes.join(",")]);
+        capture(command.args(arguments.split_whitespace()))
+    }
+
+    fn wait_for_archive(&self, service: &Service) {
+        wait_for("the archive has a snapshot", TIMEOUT, || {
+            let status = self
+                .run(service, "--json --volume shop archive status")
+                .unwrap_or_default();
+            serde_json::from_str::<serde_json::Value>(&status)
+                .is_ok_and(|it| !it["oldest_restore_time"].is_null())
+        });
+    }
+
+    fn switch_over_to(&self, service: &Service) {
+        wait_until_streaming(service);
+        self.wait_for_archive(service);
+        service.run(&["start", "shop"]);
+        self.run(service, "--volume shop follower switchover").unwrap();
+    }
+}
+
+fn wait_until_streaming(service: &Service) -> Database {
+    service.wait_until("shop", "a streaming relay", |database| {
+        let source = database.regions.source.as_ref();
+        source.is_some_and(|source| source.relay.state == RelayState::Streaming)
+    })
+}
+
+fn wait_for_value(service: &Service, uri: &str, query: &str, value: &str) {
+    wait_for(query, TIMEOUT, || {
+        service.try_psql(uri, query).is_ok_and(|found| found == value)
+    });
+}
+
+fn wait_for_rows(service: &Service, uri: &str, count: u32) {
+    wait_for_value(service, uri, "SELECT count(*) FROM t", &count.to_string());
+}
+
+fn password(uri: &str) -> &str {
+    uri.split([':', '@']).nth(2).unwrap()
+}
+
+fn writers_started(service: &Service) -> usize {
+    let log = std::fs::read_to_string(service.supervisor.process().log()).unwrap();
+    log.matches("as the writer").count()
+}
+
+#[test]
+fn both_supervisors_and_gateways_follow_a_switchover_and_the_way_back() {
+    let pair = Pair::start("regions-service", true);
+    let Pair { east, west, source } = &pair;
+    let follower: Access = west.database(&["adopt", "shop"]);
+    assert_eq!(password(&follower.uri), password(&source.uri));
+    let shown = wait_until_streaming(west);
+    assert_eq!(
+        (shown.regions.role, shown.policy),
+        (Role::Follower, east.show("shop").policy)
+    );
+    east.wait_until("shop", "its follower", |database| {
+        database
+            .regions
+            .followers
+            .iter()
+            .map(|it| it.volume)
+            .eq([follower.volume])
+    });
+
+    east.psql(&source.uri, "INSERT INTO t VALUES (2)");
+    wait_for_rows(west, &follower.reader_uri, 2);
+    let refusal = west.try_psql(&follower.uri, "SELECT").unwrap_err();
+    let writer = format!("the writer is at 127.0.0.1:{}", east.writer("shop").port);
+    assert!(
+        refusal.contains(&source.volume.to_string()) && refusal.contains(&writer),
+        "{refusal}"
+    );
+    for command in [
+        &["set", "shop", "work_mem=8MB"][..],
+        &["failover", "shop"],
+        &["reset-password", "shop"],
+    ] {
+        assert!(west.refused(command).contains("primary's region"));
+    }
+    // The refusal leads libpq to the other gateway.
+    let (near, far) = (east.gateways[0].address(), west.gateways[0].address());
+    let either = source.uri.replace(&near, &format!("{far},{near}"));
+    west.psql(&either, "INSERT INTO t VALUES (3)");
+
+    pair.switch_over_to(west);
+    west.psql(&either, "INSERT INTO t VALUES (4)");
+    assert_eq!(west.psql(&follower.uri, "SELECT count(*) FROM t"), "4");
+    wait_for_rows(east, &source.reader_uri, 4);
+    let refusal = east.try_psql(&source.uri, "SELECT").unwrap_err();
+    assert!(refusal.contains(&follower.volume.to_string()), "{refusal}");
+    assert_eq!(wait_until_streaming(east).regions.followers, []);
+
+    let renewed: Access = west.database(&["reset-password", "shop"]);
+    wait_for("the follower has the new password", TIMEOUT, || {
+        password(&east.database::<Access>(&["uri", "shop"]).uri) == password(&renewed.uri)
+    });
+    pair.switch_over_to(east);
+    east.psql(
+        &east.database::<Access>(&["uri", "shop"]).uri,
+        "INSERT INTO t VALUES (5)",
+    );
+    wait_for_rows(west, &renewed.reader_uri, 5);
+    assert_eq!((writers_started(east), writers_started(west)), (1, 0));
+
+    west.run(&["delete", "shop", "--yes"]);
+    assert_eq!(west.database::<Vec<Database>>(&["list"]), []);
+}
+
+#[test]
+fn both_regions_sleep_and_wake_while_the_relay_runs() {
+    let pair = Pair::start("regions-sleep", true);
+    let Pair { east, west, source } = &pair;
+    let follower: Access = west.database(&["adopt", "shop"]);
+    wait_for_rows(west, &follower.reader_uri, 1);
+
+    // PostgreSQL pauses a replica whose limits are below its writer's.
+    east.run(&["set", "shop", "max_connections=333"]);
+    east.psql(&source.uri, "INSERT INTO t VALUES (2)");
+    wait_for_rows(west, &follower.reader_uri, 2);
+    wait_for_value(west, &follower.reader_uri, "SHOW max_connections", "333");
+
+    for service in [east, west] {
+        service.run(&["set", "shop", "--sleep-after", "2s", "--ignore", "autovacuum"]);
+        service.wait_for_state("shop", State::Sleeping);
+    }
+    west.kill_supervisor();
+    west.start_supervisor();
+    assert_eq!(west.psql(&follower.reader_uri, "SELECT count(*) FROM t"), "2");
+    assert_eq!(east.show("shop").state, State::Sleeping);
+    east.psql(&source.uri, "INSERT INTO t VALUES (3)");
+    wait_for_rows(west, &follower.reader_uri, 3);
+    assert_eq!(writers_started(west), 0);
+}
+
+#[test]
+fn a_follower_under_another_authority_gets_a_writer_when_it_is_promoted() {
+    let pair = Pair::start("regions-promoted", false);
+    let Pair { east, west, source } = &pair;
+    let follower: Access = west.database(&["adopt", "shop"]);
+    // This supervisor has another secret, and so does not know the password.
+    assert!(
+        follower.uri.starts_with("postgresql://postgres.shop@"),
+        "{}",
+        follower.uri
+    );
+    let there = |uri: &str| uri.replace(&east.gateways[0].address(), &west.gateways[0].address());
+    east.psql(&source.uri, "INSERT INTO t VALUES (2)");
+    wait_for_rows(west, &there(&source.reader_uri), 2);
+    west.run(&["set", "shop", "--sleep-after", "2s"]);
+    west.wait_for_state("shop", State::Sleeping);
+    west.run(&["set", "shop", "--sleep-after", "1h"]);
+
+    east.run(&["stop", "shop"]);
+    pair.run(west, "--volume shop follower promote --accept-loss")
+        .unwrap();
+    west.wait_until("shop", "a writer", |database| {
+        database
+            .computes
+            .iter()
+            .any(|compute| compute.state == ComputeState::Writer)
+    });
+    west.psql(&there(&source.uri), "INSERT INTO t VALUES (3)");
+    assert_eq!(west.psql(&there(&source.uri), "SELECT count(*) FROM t"), "3");
+}
