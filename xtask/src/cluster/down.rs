@@ -3,14 +3,15 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use deployment::{Account, Binaries, DeploymentLayout, ShutdownMode, six_nodes};
+use deployment::{Account, Binaries, DeploymentLayout, ShutdownMode, Signal, six_nodes};
 
 use super::record::Record;
+use super::regions::{SecondRegion, relay};
 use super::servers::{MOST_REPLICAS, server};
 use super::service;
 use crate::report;
 
-/// Stops the supervisor with its computes, the replicas, the writer, then the nodes.
+/// Stops the supervisor with its computes, the replicas, the writer, the relays, then the nodes.
 ///
 /// # Errors
 /// No deployment in the directory, or a server does not stop.
@@ -23,11 +24,19 @@ pub fn down(directory: &Path) -> Result<()> {
     };
     let directory = directory.canonicalize()?;
     let layout = DeploymentLayout::new(&directory);
-    let service_stopped = service::stop(&layout, record);
+    let second = SecondRegion::find(&layout, record);
+    let mut regions = vec![(&layout, record)];
+    regions.extend(second.iter().map(|region| (&region.layout, region.record)));
+    let services_stopped = Vec::from_iter(
+        regions
+            .iter()
+            .map(|(layout, record)| service::stop(layout, *record)),
+    );
     let (binaries, account) = (Binaries::of(record.postgres), Account::for_servers()?);
     let mut servers: Vec<_> = (0..=MOST_REPLICAS)
         .map(|number| server(&layout, record, number, &binaries, &account))
         .collect();
+    servers.extend(second.iter().map(|region| region.server(&binaries, &account)));
     // A replica that outlived the writer would succeed it.
     servers.sort_by_key(|server| !server.is_replica());
     for server in servers {
@@ -36,9 +45,15 @@ pub fn down(directory: &Path) -> Result<()> {
             server.stop(ShutdownMode::Fast)?;
         }
     }
+    regions
+        .iter()
+        .for_each(|(layout, _)| relay(layout).stop(Signal::TERM));
     report::step("Stopping the nodes");
-    for node in six_nodes(&layout, record.node_port_base()) {
+    for node in regions
+        .iter()
+        .flat_map(|(layout, record)| six_nodes(layout, record.node_port_base()))
+    {
         node.stop();
     }
-    service_stopped
+    services_stopped.into_iter().collect()
 }

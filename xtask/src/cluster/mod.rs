@@ -1,11 +1,13 @@
-//! A deployment for manual use: six nodes, a server, a supervisor and a gateway in one directory.
+//! A deployment for manual use: six nodes, a server, a supervisor and a gateway in one directory, and optionally a second region.
 
 mod archive;
 mod down;
 mod nodes;
 mod record;
+mod regions;
 mod servers;
 mod service;
+mod tools;
 mod up;
 
 pub use down::down;

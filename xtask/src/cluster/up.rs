@@ -1,8 +1,6 @@
 //! `cargo xtask up`: brings up a deployment, on a fresh machine or from whatever exists already.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -13,17 +11,12 @@ use deployment::{
 use types::PgMajor;
 
 use super::archive;
-use super::nodes::{NodeState, answering, missing, volume_of};
 use super::record::{DEFAULT_PORT_BASE, Record};
+use super::regions::{self, SecondRegion};
 use super::servers::{MOST_REPLICAS, server};
 use super::service;
+use super::tools::{Tools, VOLUME_FILE};
 use crate::{report, setup};
-
-/// How long nodes may take to open their stores, on a busy machine.
-const NODES_PATIENCE: Duration = Duration::from_secs(180);
-/// How much longer the last two of six nodes may take than the others.
-const STRAGGLERS_PATIENCE: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
 pub struct UpOptions {
@@ -47,6 +40,10 @@ pub struct UpOptions {
     /// Also start this many read replicas, at the ports after the server's.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=i64::from(MOST_REPLICAS)))]
     replicas: u16,
+    /// With 2, add a second region: six more nodes with a follower of the volume, and a replica there. Its ports are 20 higher.
+    /// It needs an archive, which is DIR/archive by default [default: 1, or that of the existing deployment].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=2))]
+    regions: Option<u8>,
     /// Use this port for the server, and the six from ten above it for the nodes [default: 15432, or that of the
     /// existing deployment].
     #[arg(long)]
@@ -82,18 +79,31 @@ pub fn up(options: &UpOptions) -> Result<()> {
         .tls
         .then(|| Certificates::make(&layout.pki(), &binaries, &account))
         .transpose()?;
-    if let Some(wanted) = &options.archive {
-        archive::set(&directory, wanted, &nodes, &account)?;
+    let second = match (options.regions, SecondRegion::find(&layout, record)) {
+        (Some(1), Some(_)) => bail!("{} has two regions", directory.display()),
+        (Some(2), _) | (_, Some(_)) => Some(SecondRegion::create(&layout, record, &account)?),
+        _ => None,
+    };
+    let far_nodes = second.as_ref().map(SecondRegion::nodes).unwrap_or_default();
+    let needs_archive = second.is_some() && archive::current(&directory).is_none();
+    let default_archive = needs_archive.then(|| directory.join("archive").display().to_string());
+    if let Some(wanted) = options.archive.as_ref().or(default_archive.as_ref()) {
+        archive::set(
+            &directory,
+            wanted,
+            &[nodes.as_slice(), &far_nodes].concat(),
+            &account,
+        )?;
     }
-    start_nodes(
-        &layout,
-        &nodes,
-        record,
-        certificates.as_ref(),
-        &binaries,
-        &account,
-    )?;
-    let servers: Vec<Server> = (0..=MOST_REPLICAS)
+    let mut flags = certificates
+        .as_ref()
+        .map_or_else(NodeFlags::new, Certificates::node_flags);
+    flags.extend(archive::current(&directory).map(|url| format!("--archive={url}")));
+    start_nodes(&layout, &nodes, record, &flags, &binaries, &account)?;
+    if let Some(second) = &second {
+        start_nodes(&second.layout, &far_nodes, record, &flags, &binaries, &account)?;
+    }
+    let mut servers: Vec<Server> = (0..=MOST_REPLICAS)
         .map(|number| (number, server(&layout, record, number, &binaries, &account)))
         .filter_map(|(number, server)| (number <= options.replicas || server.exists()).then_some(server))
         .collect();
@@ -104,20 +114,34 @@ pub fn up(options: &UpOptions) -> Result<()> {
     };
     // This comes first, because the defaults may be those of an earlier deployment on the same ports.
     tools.use_by_default(&servers[0])?;
-    if let Err(error) = start_servers(&layout, &tools, &servers) {
+    let started = start_servers(&layout, &tools, &servers).and_then(|()| {
+        second
+            .as_ref()
+            .map(|second| start_second_region(&layout, &tools, &servers[0], second))
+            .transpose()
+    });
+    let far = match started {
+        Ok(far) => far,
         // The databases do not need these servers, whose volume may have been handed over to the supervisor.
-        return Err(
-            match service::has_run(&layout) && service::start(&layout, record).is_ok() {
-                true => {
-                    error.context("the supervisor and its databases run, but the development server does not")
-                }
-                false => error,
-            },
-        );
-    }
+        Err(error) => {
+            return Err(
+                match service::has_run(&layout) && service::start(&layout, record).is_ok() {
+                    true => error
+                        .context("the supervisor and its databases run, but the development server does not"),
+                    false => error,
+                },
+            );
+        }
+    };
+    servers.extend(far.iter().map(|(_, server)| server.clone()));
     let (writers, replicas): (Vec<Server>, Vec<Server>) =
         servers.into_iter().partition(|server| !server.is_replica());
-    let writer = writers.first().context("no server is the writer")?;
+    let writer = writers.first().context(match second {
+        Some(_) => "no server is the writer: if a switchover was interrupted, repeat it",
+        None => "no server is the writer",
+    })?;
+    // The first region's supervisor starts after this one, and so remains the default.
+    let far_supervisor = second.map(|second| service::start(&second.layout, second.record));
     // This comes last, because a server creates its volume only on empty nodes.
     let supervisor = service::start(&layout, record);
     print_result(&layout, &tools, writer, &replicas)?;
@@ -129,6 +153,17 @@ pub fn up(options: &UpOptions) -> Result<()> {
             &supervisor.admin_token_file().display().to_string(),
         );
     }
+    match far_supervisor {
+        Some(Ok(supervisor)) => {
+            print_value("region_2_console_url", &supervisor.url());
+            print_value("region_2_gateway", &supervisor.gateway().address());
+        }
+        Some(Err(error)) => eprintln!("warning: the second region has no supervisor: {error:#}"),
+        None => {}
+    }
+    if let Some((far_tools, server)) = &far {
+        regions::print(&tools, far_tools, server)?;
+    }
     print_hints(&layout.root, writer);
     match supervisor {
         Ok(supervisor) => print_database_hints(&supervisor),
@@ -137,6 +172,23 @@ pub fn up(options: &UpOptions) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Creates the follower if it is missing, and starts both relays and the second region's server.
+fn start_second_region(
+    layout: &DeploymentLayout,
+    tools: &Tools,
+    primary: &Server,
+    second: &SecondRegion,
+) -> Result<(Tools, Server)> {
+    allow_following(primary)?;
+    let server = second.server(&primary.binaries, &primary.account);
+    let far_tools = second.ensure_follower(tools, &server)?;
+    regions::start_relay(layout, tools, &server)?;
+    regions::start_relay(&second.layout, &far_tools, &server)?;
+    start_servers(&second.layout, &far_tools, std::slice::from_ref(&server))?;
+    regions::wait_for_archive(&far_tools, &server)?;
+    Ok((far_tools, server))
 }
 
 /// Creates the directory, or opens an existing one with the ports that it was created with.
@@ -233,7 +285,7 @@ fn start_nodes(
     layout: &DeploymentLayout,
     nodes: &[NodeProcess],
     record: Record,
-    certificates: Option<&Certificates>,
+    flags: &NodeFlags,
     binaries: &Binaries,
     account: &Account,
 ) -> Result<()> {
@@ -242,22 +294,20 @@ fn start_nodes(
         return Ok(());
     }
     report::step("Starting the storage nodes");
-    let mut flags = certificates.map_or_else(NodeFlags::new, Certificates::node_flags);
-    flags.extend(archive::current(&layout.root).map(|url| format!("--archive={url}")));
     if record.processes {
         for node in stopped {
-            if let Err(error) = node.start(binaries, account, &flags) {
+            if let Err(error) = node.start(binaries, account, flags) {
                 report::detail(&format!("{error:#}"));
             }
         }
     } else {
-        start_embedded(layout, nodes, binaries, account, &flags)?;
+        start_embedded(layout, nodes, binaries, account, flags)?;
     }
     Ok(())
 }
 
 /// Starts the servers that are not running, and creates those that are missing. After a failover, the first one is no longer
-/// the writer.
+/// the writer. On a follower, none is.
 fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -> Result<()> {
     let primary = &servers[0];
     if servers.iter().any(|server| server.postmaster().is_none()) {
@@ -285,7 +335,7 @@ fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -
         report::step(&format!("Starting the server {}", server.name()));
         start(server)?;
     }
-    if servers.iter().all(Server::is_replica) {
+    if servers.iter().all(Server::is_replica) && !tools.is_follower(primary)? {
         report::step(&format!("Making {} the writer", primary.name()));
         capture(tools.quorumctl(primary).args([
             "--volume",
@@ -301,7 +351,13 @@ fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -
 fn create_primary(layout: &DeploymentLayout, tools: &Tools, server: &Server, has_volume: bool) -> Result<()> {
     server.account.create_dir(&layout.computes())?;
     server.account.create_dir(&layout.sockets())?;
-    if has_volume {
+    if has_volume && tools.is_follower(server)? {
+        report::step("Creating a replica of the follower");
+        let mut create = tools.quorumctl(server);
+        create.args(["--volume", &tools.volume(server)?]);
+        create.args(["replica", "create", "--primary", &conninfo(server), "-D"]);
+        capture(create.arg(&server.pgdata))?;
+    } else if has_volume {
         report::step("The data directory is missing: creating a new one for the volume");
         capture(
             tools
@@ -337,9 +393,17 @@ fn allow_following(primary: &Server) -> Result<()> {
 fn configure(layout: &DeploymentLayout, tools: &Tools, server: &Server) -> Result<()> {
     server.trust_loopback()?;
     let tls = tools.certificates.as_ref().map(Certificates::settings);
-    let settings = Settings::local(server.port, &layout.sockets())
+    let mut settings = Settings::local(server.port, &layout.sockets())
         .with_quorum(&tools.addresses)
         .and(&tls.unwrap_or_default());
+    // A follower has a token of its own.
+    let token = tools
+        .last_volume
+        .as_ref()
+        .map(|volume| layout.pki().join(format!("volume-{volume}.token")));
+    if let Some(token) = token.filter(|token| token.exists()) {
+        settings = settings.with("pg_quorum.token_file", token.display());
+    }
     server.configure(&settings)
 }
 
@@ -349,94 +413,6 @@ fn start(server: &Server) -> Result<()> {
             report::detail(line);
         }
     })
-}
-
-/// The file that names the deployment's volume, because its nodes may get further ones.
-const VOLUME_FILE: &str = "volume";
-
-/// Addresses and certificates with which `quorumctl` connects to the nodes.
-struct Tools {
-    addresses: Vec<String>,
-    certificates: Option<Certificates>,
-    /// The content of [`VOLUME_FILE`].
-    last_volume: Option<String>,
-}
-
-impl Tools {
-    fn arguments(&self) -> Vec<String> {
-        let mut arguments = vec!["--nodes".to_owned(), self.addresses.join(",")];
-        arguments.extend(self.certificates.iter().flat_map(Certificates::tool_flags));
-        arguments
-    }
-
-    /// Returns a `quorumctl` command that runs under the servers' account.
-    fn quorumctl(&self, server: &Server) -> Command {
-        let mut command = server.account.command(server.binaries.quorumctl());
-        command.args(self.arguments());
-        command
-    }
-
-    /// Lets the caller's account and the servers' account run `quorumctl --nodes` without naming the certificates.
-    fn use_by_default(&self, server: &Server) -> Result<()> {
-        let mut callers = Command::new(server.binaries.quorumctl());
-        callers.args(self.arguments());
-        for mut command in [callers, self.quorumctl(server)] {
-            capture(command.args(["pki", "use"]))?;
-        }
-        Ok(())
-    }
-
-    /// Returns the status that each node reports. A node's problem is in its row, and is not an error here.
-    fn nodes(&self, server: &Server) -> Result<Vec<NodeState>> {
-        let mut command = self.quorumctl(server);
-        let output = command
-            .args(["--json", "node", "status"])
-            .output()
-            .context("start quorumctl")?;
-        serde_json::from_slice(&output.stdout).with_context(|| {
-            let said = String::from_utf8_lossy(&output.stderr);
-            format!(
-                "quorumctl node status failed ({}): {}",
-                output.status,
-                said.trim()
-            )
-        })
-    }
-
-    /// Returns the deployment's volume, which must exist.
-    fn volume(&self, server: &Server) -> Result<String> {
-        volume_of(&self.nodes(server)?, self.last_volume.as_deref()).context("the nodes have no volume")
-    }
-
-    /// Returns the volume that the nodes keep, or `None` if all nodes answer and keep none. Nodes answer only after
-    /// opening their stores, so this waits for those that do not answer yet.
-    fn wait_for_volume(&self, server: &Server) -> Result<Option<String>> {
-        let begin = Instant::now();
-        let mut enough_since = None;
-        loop {
-            let nodes = self.nodes(server)?;
-            let missing = missing(&nodes);
-            let volume = volume_of(&nodes, self.last_volume.as_deref());
-            if missing.is_empty() {
-                return Ok(volume);
-            }
-            if volume.is_some() && answering(&nodes) >= 4 {
-                let since = *enough_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= STRAGGLERS_PATIENCE {
-                    missing.iter().for_each(|node| report::detail(node));
-                    return Ok(volume);
-                }
-            }
-            if begin.elapsed() >= NODES_PATIENCE {
-                bail!(
-                    "not enough storage nodes answer: an existing volume needs four of its six, a new one needs all\n\
-                     {}",
-                    missing.join("\n")
-                );
-            }
-            std::thread::sleep(POLL);
-        }
-    }
 }
 
 fn print_result(
@@ -476,12 +452,12 @@ fn print_result(
 }
 
 /// Prints a line that a shell's `eval` understands.
-fn print_value(name: &str, value: &str) {
+pub(super) fn print_value(name: &str, value: &str) {
     println!("{name}={}", quoted(value));
 }
 
 /// Quotes a value for a shell if it needs quotes.
-fn quoted(value: &str) -> String {
+pub(super) fn quoted(value: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:,@%+=".contains(c);
     match value.chars().all(is_plain) {
         true => value.to_owned(),
