@@ -64,9 +64,9 @@ pub fn issue(token: &TokenFile) -> Result<TokenFile> {
 /// # Errors
 /// As for [`issue`].
 pub fn find_or_issue(token: &TokenFile, volume: VolumeId) -> Result<TokenFile> {
-    let file = TokenFile::new(path(token.path(), volume));
-    if file.path().exists() {
-        return Ok(file);
+    let file = path(token.path(), volume);
+    if file.exists() {
+        return Ok(TokenFile::new(file));
     }
     let claims = Claims {
         volume,
@@ -74,7 +74,7 @@ pub fn find_or_issue(token: &TokenFile, volume: VolumeId) -> Result<TokenFile> {
         ..token.claims()?
     };
     issue_token(&directory(token.path()), &format!("{PREFIX}{volume}"), &claims)?;
-    Ok(file)
+    Ok(TokenFile::new(file))
 }
 
 /// Issues a token with which the restore of `new` may read `original`.
