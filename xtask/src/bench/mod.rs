@@ -38,6 +38,7 @@ mod psql;
 mod recording;
 mod redo_records;
 mod redo_stream;
+mod regions;
 mod replica_cost;
 mod replica_redo;
 mod restart;
@@ -180,7 +181,7 @@ const USUAL: Range<usize> = 0..9;
 /// Each of these names stands for all benchmarks that begin with it.
 const GROUPS: [&str; 2] = ["serverless", "workday"];
 
-const BENCHMARKS: [(&str, Benchmark); 54] = [
+const BENCHMARKS: [(&str, Benchmark); 55] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -224,6 +225,7 @@ const BENCHMARKS: [(&str, Benchmark); 54] = [
     ("replica-redo", replica_redo::run),
     ("replica-cost", replica_cost::run),
     ("forwarding", forwarding::run),
+    ("regions", regions::run),
     ("attach-replica", attach_replica::run),
     ("failover", failover::run),
     ("transaction-state", transaction_state::run),

@@ -44,6 +44,11 @@ pub async fn check_source(
     config: &ClientConfig,
     follower: &ClientConfig,
 ) -> Result<()> {
+    tokio::try_join!(check_support(source, config), check_slots(config, follower)).map(drop)
+}
+
+/// Checks that the source's nodes and servers know followers, and that this program may write to it.
+pub async fn check_support(source: &LocatedVolume, config: &ClientConfig) -> Result<()> {
     let mut nodes = source.reports.iter().filter_map(NodeReport::status);
     if let Some(old) = nodes.find(|node| !node.knows_followers && !node.segments.is_empty()) {
         bail!(
@@ -58,7 +63,7 @@ pub async fn check_source(
             token.path().display()
         );
     }
-    tokio::try_join!(check_servers(config), check_slots(config, follower)).map(drop)
+    check_servers(config).await
 }
 
 async fn check_servers(source: &ClientConfig) -> Result<()> {

@@ -6,6 +6,7 @@ pub mod guards;
 mod rejoin;
 mod run;
 mod seed;
+mod set;
 mod status;
 mod switchover;
 
@@ -33,6 +34,8 @@ pub enum FollowerCommand {
     Promote(switchover::Promote),
     /// Make this volume follow a new primary, and keep what that one lacks in a clone
     Rejoin(rejoin::Rejoin),
+    /// Bound what the promotion of this follower can lose, or lift that bound
+    Set(set::Set),
 }
 
 /// `volume` is the text of `--volume`, which a rejoin resolves by itself.
@@ -45,6 +48,7 @@ pub async fn run(
         FollowerCommand::Create(command) => create::run(invocation, command).await,
         FollowerCommand::Rejoin(command) => rejoin::run(invocation, command, volume).await,
         FollowerCommand::Run(command) => run::run(invocation, command).await,
+        FollowerCommand::Set(command) => set::run(invocation, command).await,
         FollowerCommand::Status => status::run(invocation).await,
         FollowerCommand::Switchover(command) => switchover::switch_over(invocation, command).await,
         FollowerCommand::Promote(command) => switchover::promote(invocation, command).await,

@@ -6,6 +6,7 @@ use quorum::follow::{FollowerListing, FollowerState, is_handed_over};
 use serde::Serialize;
 use types::VolumeId;
 
+use super::set::{self, BoundJson};
 use super::{Volumes, label};
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text, report_problems, table};
@@ -23,6 +24,8 @@ struct Role {
     /// The last report on this volume, if it is a follower.
     relay: Option<Report>,
     followers: Vec<Report>,
+    /// The bound on loss, if it is a primary.
+    bound: Option<BoundJson>,
 }
 
 #[derive(Serialize, Debug)]
@@ -86,6 +89,7 @@ impl Role {
             is_handed_over: is_handed_over(located.volume, &located.membership),
             relay: located.relay_report().as_ref().map(Report::of),
             followers: located.followers().iter().map(Report::of).collect(),
+            bound: located.loss_bound().map(Into::into),
         }
     }
 
@@ -140,6 +144,12 @@ pub async fn run(invocation: &Invocation<'_>) -> Result<bool> {
             &["VOLUME", "ROLE", "STATE", "DURABLE", "BEHIND", "LAG"],
             &rows,
         ))?;
+        for located in volumes.iter().filter(|located| located.loss_bound().is_some()) {
+            print_text(&format!(
+                "{}\n",
+                set::describe(&label(located), located.loss_bound())
+            ))?;
+        }
     }
     Ok(report_problems(&Vec::from_iter(
         named().flat_map(|(role, name)| role.problems(&name)),

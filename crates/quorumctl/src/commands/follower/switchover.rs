@@ -12,6 +12,7 @@ use serde::Serialize;
 use types::VolumeId;
 
 use super::checks::{check_follower, check_source};
+use super::set::{self, BoundJson};
 use super::{label, own_config, owner, source_config};
 use crate::commands::clone::moment::last_transaction;
 use crate::commands::failover::find;
@@ -71,6 +72,8 @@ struct Outcome {
     /// `None` if nothing is lost.
     loss: Option<Loss>,
     writer: Option<Writer>,
+    /// The bound on loss, which now names the former primary.
+    bound: Option<BoundJson>,
 }
 
 #[derive(Serialize, Debug)]
@@ -258,7 +261,11 @@ impl Target {
                 replication.is_some_and(|known| known.forced_at == Some(since)),
             ),
         };
+        let bound = promotion
+            .as_ref()
+            .map_or_else(|| self.located.loss_bound(), |promotion| promotion.bound);
         let mut outcome = Outcome {
+            bound: bound.map(Into::into),
             volume: self.located.volume,
             primary_since: end.to_string(),
             loss: None,
@@ -275,6 +282,12 @@ impl Target {
         match invocation.json {
             true => print_json(&outcome)?,
             false => print_text(&describe(&outcome, &label(&self.located), writer.as_ref().ok()))?,
+        }
+        if bound.is_some() && !invocation.json {
+            let sentence = set::describe(&label(&self.located), bound);
+            print_text(&format!(
+                "{sentence} So quorumctl follower run must run in that region.\n"
+            ))?;
         }
         writer.map(|_| true)
     }
