@@ -137,6 +137,12 @@ fn disks_that_only_pretend_to_sync_are_found() {
     assert!(messages.any(|messages| messages.contains("no damage: ")));
 }
 
+#[test]
+fn a_volume_that_is_rebuilt_before_its_first_vdl_starts_and_heals() {
+    let runs = for_each_seed("sim", 1..=2, |seed| counts_of(program(seed).arg("--early-loss")));
+    assert!(runs.iter().any(|counts| counts.contains_key("rebuilds")));
+}
+
 mod long {
     use super::*;
 

@@ -64,7 +64,13 @@ impl SegmentMachine {
             return false;
         };
         let PeerReport { history, scl, vdl } = &offer.report;
-        let durable = target.history.common_end(history).min(*scl).min(*vdl);
+        // Only a holder or a rebuild changes the membership, so the base is durable then, even if no peer has received a VDL.
+        let assignment = self.meta.assignment.as_ref();
+        let vdl = match assignment.is_some_and(|known| known.membership.version > 1) {
+            true => offer.base.base.lsn.max(*vdl),
+            false => *vdl,
+        };
+        let durable = target.history.common_end(history).min(*scl).min(vdl);
         offer.begin.is_valid()
             && target.history.epoch_at(offer.begin).is_some()
             && (offer.base.base.lsn..=durable).contains(&offer.begin)

@@ -31,7 +31,7 @@ pub struct Ledger {
     pub settled: Option<(Membership, Lsn)>,
     /// The addresses of all that have ever been voters.
     voters: BTreeSet<String>,
-    /// Whether a write quorum was lost during a replacement or before the first VDL, so that the volume can only be exported.
+    /// Whether a write quorum was lost during a replacement, so that the volume can only be exported.
     pub is_beyond_rebuild: bool,
 }
 

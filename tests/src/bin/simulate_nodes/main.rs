@@ -21,6 +21,7 @@ mod tools;
 mod world;
 
 use std::fmt;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
@@ -30,7 +31,7 @@ use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::kernel::{MachineId, Region};
 use crate::regions::{Regions, Story};
-use crate::shares::SharePlan;
+use crate::shares::{Losses, SharePlan};
 use crate::world::World;
 
 /// Prints the run's counts as JSON. Standard error gets each fault, the logs of all processes, and the invariant that is violated.
@@ -40,6 +41,9 @@ struct Arguments {
     /// Let all disks confirm syncs without doing them, which the checkers must find.
     #[arg(long)]
     lying_disks: bool,
+    /// Lose a zone and one more node immediately after the import, before any server has run.
+    #[arg(long, conflicts_with = "regions")]
+    early_loss: bool,
     /// Run two volumes in two regions.
     #[arg(long, value_name = "STORY", conflicts_with = "lying_disks")]
     regions: Option<Story>,
@@ -63,8 +67,15 @@ fn main() -> anyhow::Result<()> {
         Regions::new(arguments.seed, story).run();
     } else {
         let mut random = Random::new(arguments.seed);
-        let shares = SharePlan::draw(&mut random);
-        World::new(random, Region::East, shares, arguments.lying_disks).run();
+        let shares = match arguments.early_loss {
+            true => SharePlan::without_shares(Losses::ZoneAndNode),
+            false => SharePlan::draw(&mut random),
+        };
+        let mut world = World::new(random, Region::East, shares, arguments.lying_disks);
+        if arguments.early_loss {
+            world.faults.duration = Duration::ZERO;
+        }
+        world.run();
     }
     let seconds = kernel::now().as_secs();
     ledger::with(|ledger| ledger.add("simulated seconds", seconds));

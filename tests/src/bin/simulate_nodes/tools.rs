@@ -136,10 +136,6 @@ pub async fn rescue(config: ClientConfig) {
         let Ok(located) = client::locate_volume(&config).await else {
             continue;
         };
-        // New members begin their logs only at an LSN that is known to be durable.
-        if is_exported && located.members().all(|(_, status)| !status.vdl.is_valid()) {
-            return ledger::with(|ledger| ledger.is_beyond_rebuild = true);
-        }
         let outcome = async { RebuildPlan::of(&located)?.carry_out(&config.transport).await };
         match outcome.await {
             Ok(()) => return ledger::count("rebuilds"),
