@@ -191,4 +191,14 @@ mod long {
     fn an_old_primary_beyond_the_fork_stops_as_diverged_and_takes_no_record() {
         assert!(total("followers diverged", |seed| story("loss", seed)) > 0);
     }
+
+    #[test]
+    fn with_a_bound_of_zero_a_promotion_loses_no_acknowledged_commit() {
+        assert_eq!(total("promotions under a bound", |seed| story("bound", seed)), 4);
+    }
+
+    #[test]
+    fn a_paused_command_cannot_finish_a_switchover_that_was_taken_back() {
+        assert!(total("commands continued late", |seed| story("taken-back", seed)) > 0);
+    }
 }

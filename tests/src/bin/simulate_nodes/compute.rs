@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{
-    AppendLimits, Appender, Attachment, ClientConfig, Healer, HealingEvent, PageContent, PageError,
-    PageReader, PageRequest, TakeError, TakeRequest, Taken, WalBatch, WalSource, WalSourceError,
-    renew_volume, take_volume,
+    AppendLimits, Appender, Attachment, ClientConfig, ConfigError, Durability, Healer, HealingEvent,
+    PageContent, PageError, PageReader, PageRequest, TakeError, TakeRequest, Taken, WalBatch, WalSource,
+    WalSourceError, renew_volume, take_volume,
 };
 use parking_lot::Mutex;
 use testkit::Random;
@@ -163,8 +163,16 @@ impl Compute {
             ledger.add("logs cut", ready.cut_segments as u64);
             SharedLog(Arc::new(Mutex::new(ledger.log_of(&attachment.history, start))))
         });
+        let (source, transport) = (Arc::new(log.clone()), self.config.transport.clone());
+        let appender = Appender::start(
+            attachment.clone(),
+            start,
+            source,
+            AppendLimits::DEFAULT,
+            transport,
+        );
         let writer = Writer {
-            appender: RefCell::new(self.start_appender(&attachment, start, &log)),
+            appender: RefCell::new(self.connected(appender)),
             compute: self,
             random: RefCell::new(random),
             attachment: watch::Sender::new(Arc::new(attachment)),
@@ -180,9 +188,7 @@ impl Compute {
         }
     }
 
-    fn start_appender(&self, attachment: &Attachment, end: Lsn, log: &SharedLog) -> Arc<Appender> {
-        let (source, transport) = (Arc::new(log.clone()), self.config.transport.clone());
-        let appender = Appender::start(attachment.clone(), end, source, AppendLimits::DEFAULT, transport);
+    fn connected(&self, appender: Result<Appender, ConfigError>) -> Arc<Appender> {
         let appender = appender.expect("the addresses are valid");
         appender.look_at(self.config.nodes.clone());
         Arc::new(appender)
@@ -217,10 +223,8 @@ impl Writer {
                 return ledger::count("writers fenced");
             };
             ledger::count("renewals");
-            self.appender.replace(
-                self.compute
-                    .start_appender(&renewed, appender.appended_to(), &self.log),
-            );
+            self.appender
+                .replace(self.compute.connected(appender.renewed(renewed.clone())));
             self.attachment.send_replace(Arc::new(renewed));
         }
     }
@@ -249,13 +253,19 @@ impl Writer {
     async fn acknowledge(&self, appender: &Appender) {
         let mut durability = appender.durability();
         loop {
-            let vdl = durability.borrow_and_update().vdl;
+            let Durability {
+                vdl, acknowledged, ..
+            } = *durability.borrow_and_update();
             let attachment = self.attachment();
             let Attachment { epoch, history, .. } = &*attachment;
             ledger::with(|ledger| {
                 ledger.claim_durable(format_args!("the writer of epoch {epoch}"), history, vdl);
                 ledger.primaries.note_durable(&attachment, vdl);
-                while let Some((_, write)) = self.waiting.borrow_mut().pop_front_if(|(end, _)| *end <= vdl) {
+                while let Some((_, write)) = self
+                    .waiting
+                    .borrow_mut()
+                    .pop_front_if(|(end, _)| *end <= acknowledged)
+                {
                     ledger.acknowledge(write);
                 }
             });

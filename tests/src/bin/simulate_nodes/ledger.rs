@@ -238,6 +238,16 @@ impl Ledger {
         self.add("commits acknowledged", 1);
     }
 
+    /// Checks that the other region has each write that the servers of `old` have acknowledged.
+    pub fn check_nothing_lost_by(&mut self, old: Region) {
+        let kept = self.volume(old.other()).durable.iter();
+        let kept = BTreeSet::from_iter(kept.filter_map(|record| record.write));
+        let mut acknowledged = self.volume(old).acknowledged.iter();
+        if let Some(write) = acknowledged.find(|write| !kept.contains(write)) {
+            fail("bound on loss", format!("the promotion has lost write {write}"));
+        }
+    }
+
     /// Checks that an exported log has all records that anybody has taken for durable.
     pub fn check_export(&self, log: &Log) {
         let mut records = self.durable().iter().enumerate();

@@ -46,6 +46,10 @@ pub enum Story {
     CutTail,
     /// A promotion behind a cut link, while the old primary goes on.
     Loss,
+    /// The same, with a bound on loss of 0 from the beginning.
+    Bound,
+    /// The operator interrupts a switchover and takes it back, before the real one.
+    TakenBack,
 }
 
 pub struct Regions {
@@ -55,6 +59,8 @@ pub struct Regions {
     worlds: [World; 2],
     /// The region of the last primary that a command has confirmed.
     primary: Region,
+    /// Whether the bound on loss is 0. Each switchover passes it on.
+    is_bounded: bool,
     relays: Vec<MachineId>,
     /// When to start a server in each region, if it has none.
     next_servers: [Duration; 2],
@@ -102,6 +108,7 @@ impl Regions {
             story,
             worlds,
             primary: Region::East,
+            is_bounded: story == Story::Bound || (story == Story::Mixed && random.chance(30)),
             relays: Vec::new(),
             next_servers: [Duration::ZERO; 2],
             link: Link {
@@ -127,8 +134,8 @@ impl Regions {
         kernel::set_link(self.link);
         self.wait_for_commit(self.primary);
         self.switch_back_and_forth();
-        let has_promotion =
-            self.story == Story::Loss || (self.story == Story::Mixed && self.random.chance(40));
+        let has_promotion = matches!(self.story, Story::Loss | Story::Bound)
+            || (self.story == Story::Mixed && self.random.chance(40));
         let has_diverged = has_promotion && self.promote_and_rejoin();
 
         tracing::info!("the last server starts");
@@ -164,6 +171,10 @@ impl Regions {
         }
         let following = self.start(Region::West, Region::West, async |pair| pair.follow(true).await);
         following.wait().expect("enough nodes answer");
+        if self.is_bounded {
+            self.start(Region::East, Region::East, async |pair| pair.forbid_loss().await)
+                .wait();
+        }
     }
 
     fn world(&mut self, region: Region) -> &mut World {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::{ClientConfig, HeldVolume, Relay, RoleError, Switchover};
-use quorum::follow::{FollowerState, Taker, demoted};
+use quorum::follow::{FollowerState, LossBound, Taker, demoted};
 use testkit::Random;
 use tokio::time::sleep;
 use types::{Lineage, Lsn, Replication, ShareCount, SourceVolume};
@@ -50,6 +50,16 @@ impl Pair {
         Ok(end)
     }
 
+    /// Makes the volume's commits wait for the other one.
+    pub async fn forbid_loss(&self) {
+        let bound = LossBound {
+            follower: self.other.volume.expect("it is named"),
+            max_loss: Duration::ZERO,
+        };
+        let saved = client::set_loss_bound(&self.own, Some(bound)).await;
+        saved.expect("enough nodes answer");
+    }
+
     pub async fn relay(self, replace_after: Duration, mut random: Random) {
         let relay = Relay {
             follower: self.own,
@@ -89,11 +99,11 @@ impl Pair {
         promotion.map(|promotion| tracing::info!("{promotion:?}"))
     }
 
-    /// Returns the LSN from which on the volume is the primary.
-    pub async fn primary_since(&self) -> Lsn {
+    /// Returns the LSN of the volume's promotion, if that has not fenced the source.
+    pub async fn fork(&self) -> Option<Lsn> {
         loop {
             if let Ok(volume) = client::observe_volume(&self.own).await {
-                return volume.membership.lineage(volume.volume).since();
+                return volume.membership.replication?.forced_at;
             }
             sleep(POLL).await;
         }

@@ -17,7 +17,7 @@ impl Regions {
     pub(super) fn promote_and_rejoin(&mut self) -> bool {
         let (old, new) = (self.primary, self.primary.other());
         self.wait_up_to(WRITING);
-        let is_cut = self.story == Story::Loss || self.random.chance(70);
+        let is_cut = self.story != Story::Mixed || self.random.chance(70);
         tracing::info!("* promotion of {new:?}; is the link cut: {is_cut}");
         kernel::set_link(Link { is_cut, ..self.link });
         if self.random.chance(50) {
@@ -28,9 +28,11 @@ impl Regions {
         ledger::count("promotions");
         self.wait_for_commit(new);
         self.wait_up_to(3 * WRITING);
-        let fork = self.ask(new, "the fork is known", async |pair| pair.primary_since().await);
+        let fork = self.ask(new, "the fork is known", async |pair| pair.fork().await);
+        let Some(fork) = fork else { return false };
 
         kernel::set_link(self.link);
+        self.wait_up_to(WRITING);
         let end = self.ask(old, "the old primary follows", async |pair| {
             loop {
                 match pair.follow(false).await {
@@ -39,6 +41,10 @@ impl Regions {
                 }
             }
         });
+        if self.is_bounded {
+            ledger::with(|ledger| ledger.check_nothing_lost_by(old));
+            ledger::count("promotions under a bound");
+        }
         if end <= fork {
             return false;
         }

@@ -25,6 +25,8 @@ enum Twist {
     Killed(usize),
     /// It is paused there, and continues during a later switchover.
     Paused(usize),
+    /// It is paused there, while the operator makes the source the primary again. That command may be killed, too.
+    TakenBack(usize),
     TwoTools,
     PausedWriter,
     AbsentMember,
@@ -60,12 +62,14 @@ impl Regions {
             Story::PausedWriter => Twist::PausedWriter,
             Story::AbsentMember => Twist::AbsentMember,
             Story::CutTail => Twist::CutTail,
-            Story::Mixed | Story::Loss => match self.random.below(10) {
+            Story::TakenBack => Twist::TakenBack(message.max(MESSAGES / 2)),
+            Story::Mixed | Story::Loss | Story::Bound => match self.random.below(12) {
                 0..4 => Twist::Killed(message),
                 4..7 => Twist::Paused(message),
                 7 => Twist::TwoTools,
                 8 => Twist::PausedWriter,
-                _ => Twist::CutTail,
+                9 => Twist::CutTail,
+                _ => Twist::TakenBack(message),
             },
         }
     }
@@ -78,17 +82,28 @@ impl Regions {
         let late = self
             .paused_tools
             .extract_if(.., |_| is_last || self.random.chance(40));
-        let (late, mut others) = (Vec::from_iter(late), Vec::new());
+        let (mut late, mut others) = (Vec::from_iter(late), Vec::new());
         let writers = self.world(target.other()).computes.clone();
         let absent = self.random.below(MEMBERS);
         match twist {
             Twist::Killed(message) => self.kill_after(target, Command::Switchover, message),
             Twist::Paused(message) => {
                 let tool = self.pause_after(target, Command::Switchover, message);
-                // As in a virtual machine that is suspended, its timeouts may not expire.
-                let speed = self.random.pick(&[0, 100]);
-                tool.inspect(|tool| tool.set_clock(Duration::ZERO, speed));
                 self.paused_tools.extend(tool);
+            }
+            Twist::TakenBack(message) => {
+                let (source, tool) = (
+                    target.other(),
+                    self.pause_after(target, Command::Switchover, message),
+                );
+                if self.random.chance(50) {
+                    let message = self.draw_message();
+                    self.kill_after(source, Command::Switchover, message / 2);
+                }
+                self.repeat(source, Command::Switchover, &[], false);
+                ledger::count("switchovers taken back");
+                self.wait_for_commit(source);
+                late.extend(tool);
             }
             Twist::TwoTools => {
                 others.push(self.start_command(target, Command::Switchover).machine);
@@ -147,6 +162,8 @@ impl Regions {
         let tool = self.start_command(target, command).machine;
         tool.pause_after(message);
         self.wait_until("the command ends", |_| tool.is_paused() || !tool.has_process());
+        // As in a virtual machine that is suspended, its timeouts may not expire.
+        tool.set_clock(Duration::ZERO, self.random.pick(&[0, 100]));
         tool.has_process().then_some(tool)
     }
 
@@ -155,7 +172,14 @@ impl Regions {
             tracing::info!("* the command at {} is killed", tool.address());
             ledger::count("commands killed");
             self.kill(tool);
-            self.wait_up_to(OPERATOR_PAUSE);
+            // No lease keeps these servers from finding two primaries.
+            let has_rivals = self.random.chance(30);
+            for region in [target, target.other()] {
+                if has_rivals {
+                    self.world(region).start_compute(true, false);
+                }
+                self.wait_up_to(OPERATOR_PAUSE / 2);
+            }
         }
     }
 
@@ -200,15 +224,17 @@ impl Regions {
 
     /// Leaves the writer and the relays two members, and lets another server take the volume with the other four.
     fn cut_tail(&mut self, region: Region) {
-        let first = self.random.below(MEMBERS);
+        // Of equal members, a relay prefers the first.
+        let first = self.random.pick(&[0, 0, 2, MEMBERS - 1]);
         let nodes = self.world(region).nodes.iter().enumerate();
         let hidden = nodes.filter(|(index, _)| ![first, (first + 1) % MEMBERS].contains(index));
         let mut cut_off = Vec::from_iter(hidden.map(|(_, node)| node.machine));
         kernel::partition(cut_off.clone(), false);
-        self.wait_up_to(2 * OPERATOR_PAUSE);
+        std::thread::sleep(OPERATOR_PAUSE / 2);
+        self.wait_up_to(OPERATOR_PAUSE);
         cut_off.push(self.world(region).start_compute(true, false));
         kernel::partition(cut_off, false);
-        self.wait_up_to(2 * OPERATOR_PAUSE);
+        self.wait_up_to(4 * OPERATOR_PAUSE);
         kernel::partition(Vec::new(), false);
     }
 }
