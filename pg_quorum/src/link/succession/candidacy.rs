@@ -110,6 +110,7 @@ impl Candidacy {
                     self.state
                         .succession
                         .publish_remote_writer(inflow.as_ref().and_then(Inflow::writer));
+                    self.state.publish_followers(self.announcer.outlooks());
                     match self.state.succession.is_follower() {
                         true => self.follow_relay(),
                         false => self.follow_writer(),
@@ -177,7 +178,6 @@ impl Candidacy {
     fn follow_writer(&mut self) {
         let servers = self.announcer.outlooks().servers(lease_clock());
         self.state.succession.publish_servers(&servers);
-        self.state.publish_followers(self.announcer.outlooks());
         let writer = servers.iter().find(|server| !server.is_replica());
         self.upstream.look(self.state, writer);
         let Some(writer) = writer else {

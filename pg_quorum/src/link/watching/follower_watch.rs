@@ -25,7 +25,8 @@ impl FollowerWatch {
             state.followers.publish_bound(bound);
             match bound {
                 Some(LossBound { follower, max_loss }) => {
-                    pgrx::log!("pg_quorum: the loss is bounded to {max_loss:?} for the follower {follower}");
+                    let seconds = max_loss.as_secs_f64();
+                    pgrx::log!("pg_quorum: the loss is bounded to {seconds} s for the follower {follower}");
                 }
                 None => pgrx::log!("pg_quorum: the bound on loss is lifted"),
             }
@@ -48,9 +49,9 @@ impl FollowerWatch {
             return;
         }
         let message = format!(
-            "commits wait for the follower {}, because the loss is bounded to {:?}; to lift that, run: quorumctl --volume {} --nodes {} follower set --max-loss off",
+            "commits wait for the follower {}, because the loss is bounded to {} s; to lift that, run: quorumctl --volume {} --nodes {} follower set --max-loss off",
             bound.follower,
-            bound.max_loss,
+            bound.max_loss.as_secs_f64(),
             state.volume.get(),
             crate::settings::nodes().join(",")
         );
