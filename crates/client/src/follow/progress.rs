@@ -36,13 +36,17 @@ impl Progress {
         }
     }
 
-    pub fn on_offer(&mut self, offered: &OfferedLog, now: Instant) {
+    /// `is_pending` if the source has offered more than it has sent so far. Then it may yet turn out to lack the next record.
+    pub fn on_offer(&mut self, offered: &OfferedLog, is_pending: bool, now: Instant) {
         let report = &mut self.report;
         let is_news = self.marks.back().map_or(report.vdl, |(end, _)| *end) < offered.end;
         if is_news && self.marks.len() < MAX_MARKS {
             self.marks.push_back((offered.end, now));
         }
         report.source_vdl = report.source_vdl.max(offered.end);
+        if is_pending && report.state != FollowerState::Streaming {
+            return;
+        }
         report.state = FollowerState::Streaming;
         report.message.clear();
         report.writer.clone_from(&offered.writer);

@@ -208,7 +208,7 @@ impl Relay {
                         // The first chunk has no records, and does not show yet that the segment has the next ones.
                         Continuation::Append if batch.is_none() && end < offered.end => {}
                         Continuation::Append => {
-                            progress.on_offer(&offered, Instant::now());
+                            progress.on_offer(&offered, batch.is_none() && end < offered.end, Instant::now());
                             batch.into_iter().for_each(|batch| appender.append(batch));
                         }
                         Continuation::Adopt(next) => return End::Adopt { own: lineage, next },
