@@ -4,6 +4,8 @@ mod bound;
 mod doctor;
 mod figures;
 mod promotions;
+mod rejoins;
 mod relays;
+mod seeds;
 mod service;
 mod switchovers;
