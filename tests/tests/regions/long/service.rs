@@ -175,11 +175,11 @@ fn both_regions_sleep_and_wake_while_the_relay_runs() {
     let follower: Access = west.database(&["adopt", "shop"]);
     wait_for_rows(west, &follower.reader_uri, 1);
 
-    // PostgreSQL pauses a replica whose limits are below its writer's.
-    east.run(&["set", "shop", "max_connections=333"]);
+    // The default is 409. PostgreSQL pauses a replica whose limits are below its writer's.
+    east.run(&["set", "shop", "max_connections=500"]);
     east.psql(&source.uri, "INSERT INTO t VALUES (2)");
     wait_for_rows(west, &follower.reader_uri, 2);
-    wait_for_value(west, &follower.reader_uri, "SHOW max_connections", "333");
+    wait_for_value(west, &follower.reader_uri, "SHOW max_connections", "500");
 
     for service in [east, west] {
         service.run(&["set", "shop", "--sleep-after", "2s", "--ignore", "autovacuum"]);
