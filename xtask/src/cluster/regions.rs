@@ -20,8 +20,8 @@ const DIRECTORY: &str = "region-2";
 const SERVER: &str = "far";
 /// The distance of its ports from those of the first region.
 const PORT_OFFSET: u16 = 20;
-/// How long to wait for the first snapshot in an archive.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_mins(10);
+/// How long to wait for the first snapshot in an archive, and for a relay.
+const READY_TIMEOUT: Duration = Duration::from_mins(3);
 const POLL: Duration = Duration::from_millis(500);
 
 pub struct SecondRegion {
@@ -111,21 +111,43 @@ impl SecondRegion {
 }
 
 /// Waits until the volume can be restored, which a new follower and a switchover require.
-pub fn wait_for_archive(tools: &Tools, server: &Server) -> Result<()> {
+fn wait_for_archive(tools: &Tools, server: &Server) -> Result<()> {
+    wait_for_status(tools, server, "archive", |status| {
+        !status["oldest_restore_time"].is_null()
+    })
+}
+
+/// Waits until a switchover to this region would be accepted, if it has the follower.
+pub fn wait_for_follower(tools: &Tools, server: &Server) -> Result<()> {
+    if !tools.is_follower(server)? {
+        return Ok(());
+    }
+    wait_for_status(tools, server, "follower", |status| {
+        status[0]["relay"]["state"] == "streaming"
+    })?;
+    wait_for_archive(tools, server)
+}
+
+/// Polls `quorumctl SUBJECT status`.
+fn wait_for_status(
+    tools: &Tools,
+    server: &Server,
+    subject: &str,
+    is_ready: fn(&Value) -> bool,
+) -> Result<()> {
     let (volume, began) = (tools.volume(server)?, Instant::now());
     loop {
         let mut status = tools.quorumctl(server);
         let output = status
-            .args(["--json", "--volume", &volume, "archive", "status"])
+            .args(["--json", "--volume", &volume, subject, "status"])
             .output()?;
-        let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        if !status["oldest_restore_time"].is_null() {
+        if is_ready(&serde_json::from_slice(&output.stdout).unwrap_or_default()) {
             return Ok(());
         }
         ensure!(
-            began.elapsed() < ARCHIVE_TIMEOUT,
-            "the archive of volume {volume} has no snapshot: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
+            began.elapsed() < READY_TIMEOUT,
+            "the {subject} is not ready: see quorumctl --nodes {} --volume {volume} {subject} status",
+            tools.addresses.join(",")
         );
         std::thread::sleep(POLL);
     }

@@ -187,7 +187,12 @@ fn start_second_region(
     regions::start_relay(layout, tools, &server)?;
     regions::start_relay(&second.layout, &far_tools, &server)?;
     start_servers(&second.layout, &far_tools, std::slice::from_ref(&server))?;
-    regions::wait_for_archive(&far_tools, &server)?;
+    for tools in [tools, &far_tools] {
+        // The servers run all the same, for example after a promotion that needs a rejoin.
+        if let Err(error) = regions::wait_for_follower(tools, &server) {
+            eprintln!("warning: {error:#}");
+        }
+    }
     Ok((far_tools, server))
 }
 
