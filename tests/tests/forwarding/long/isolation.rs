@@ -12,16 +12,15 @@ use std::process::Command;
 use deployment::{PostgresSource, pg_isolation_regress};
 
 use super::cases::is_chosen;
+use super::read_file;
 use super::router::with_router;
 use crate::rig::Rig;
 
-const EXCEPTIONS: &str = include_str!("isolation_exceptions.txt");
-
 /// A specification that does not pass.
-struct Exception {
-    reason: &'static str,
+struct Exception<'a> {
+    reason: &'a str,
     /// Part of the first line that is not the expected one.
-    symptom: &'static str,
+    symptom: &'a str,
 }
 
 #[test]
@@ -33,7 +32,8 @@ fn postgresqls_isolation_tests_pass_through_two_replicas_except_for_the_listed_o
         .isolation();
     let schedule = fs::read_to_string(suite.join("isolation_schedule")).expect("read the schedule");
     let names = schedule.lines().filter_map(|line| line.strip_prefix("test: "));
-    let exceptions = exceptions(&binaries.major.to_string());
+    let list = read_file("isolation_exceptions.txt");
+    let exceptions = exceptions(&list, &binaries.major.to_string());
     let (mut passed, mut permutations, mut problems) = (0, 0, Vec::new());
     let mut reasons = BTreeMap::<&str, usize>::new();
     for name in names.filter(|name| is_chosen(name)) {
@@ -61,9 +61,9 @@ fn postgresqls_isolation_tests_pass_through_two_replicas_except_for_the_listed_o
 }
 
 /// Parses the list, for one major version.
-fn exceptions(major: &str) -> BTreeMap<&'static str, Exception> {
+fn exceptions<'a>(list: &'a str, major: &str) -> BTreeMap<&'a str, Exception<'a>> {
     let mut exceptions = BTreeMap::new();
-    for paragraph in EXCEPTIONS.split("\n\n").skip(1) {
+    for paragraph in list.split("\n\n").skip(1) {
         let (reason, lines) = paragraph.split_once('\n').expect("a reason");
         for line in lines.lines() {
             let (name, symptom) = line.split_once(": ").expect("a name and a symptom");

@@ -12,3 +12,11 @@ mod sessions;
 mod transcripts;
 mod traps;
 mod wire;
+
+/// Returns the content of a file in this directory.
+fn read_file(name: &str) -> String {
+    let path = deployment::workspace_root()
+        .join("tests/tests/forwarding/long")
+        .join(name);
+    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("read {}: {error}", path.display()))
+}

@@ -13,8 +13,6 @@ const SCHEMA: &str = "
     CREATE VIEW inbox AS TABLE t;
     CREATE RULE deliver AS ON INSERT TO inbox DO INSTEAD (UPDATE t SET a = 1; UPDATE t SET a = 2);
     CREATE FUNCTION stable_lock() RETURNS void LANGUAGE plpgsql STABLE AS 'BEGIN PERFORM pg_advisory_lock(1); END';
-    CREATE SEQUENCE numbers;
-    CREATE FUNCTION with_default(bigint DEFAULT nextval('numbers')) RETURNS bigint LANGUAGE sql STABLE AS 'SELECT $1';
     CREATE FUNCTION run(statement text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE statement; END';
     CREATE FUNCTION change() RETURNS int LANGUAGE sql AS 'UPDATE t SET a = 1 RETURNING a';
     CREATE FUNCTION stable_change() RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN change(); END';
@@ -40,7 +38,9 @@ const DDL: [&str; 14] = [
     "REINDEX TABLE t",
 ];
 const MOVE: &str = "BEGIN; UPDATE t SET a = 1;";
-const OTHERS: [&str; 21] = [
+const OTHERS: [&str; 23] = [
+    "SET standard_conforming_strings = off; SELECT change(), 'a\\\\b'",
+    "SET datestyle = SQL; SELECT change(), now(), NULL::aclitem",
     "PREPARE echo (bigint) AS SELECT $1; BEGIN; UPDATE t SET a = 1; EXECUTE echo (stable_change())",
     "INSERT INTO audited VALUES (1)",
     "INSERT INTO inbox VALUES (1)",
@@ -64,8 +64,7 @@ const OTHERS: [&str; 21] = [
     "UPDATE t SET a = 1 RETURNING ARRAY[ROW(a, a)]",
 ];
 /// These keep PostgreSQL's own errors.
-const STOCK: [(&str, &str); 8] = [
-    ("SELECT with_default()", "25006"),
+const STOCK: [(&str, &str); 7] = [
     (
         "PREPARE echo (int) AS SELECT $1; EXECUTE echo (change())",
         "25006",

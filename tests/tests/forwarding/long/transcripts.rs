@@ -5,21 +5,20 @@ use deployment::Server;
 use pg_quorum_tests::sql::value;
 
 use super::cases::is_chosen;
+use super::read_file;
 use super::wire::{Protocol, Wire};
 use crate::rig::Rig;
 
-const SCHEMA: &str = include_str!("transcripts_schema.sql");
-/// `# NAME` begins a script. Each other line is one message or pipeline, with `\;` between its statements. One that
-/// begins with `!` must fail, and the others must not.
-const SCRIPTS: &str = include_str!("transcripts.txt");
-
+/// In `transcripts.txt`, `# NAME` begins a script. Each other line is one message or pipeline, with `\;` between its
+/// statements. One that begins with `!` must fail, and the others must not.
 #[test]
 fn a_forwarding_session_gets_the_answers_of_a_session_on_the_writer() {
     let rig = Rig::start("forwarding-transcripts", &[0]);
-    rig.define(SCHEMA);
+    rig.define(&read_file("transcripts_schema.sql"));
+    let scripts = read_file("transcripts.txt");
     let mut failed = Vec::new();
     let mut compared = 0;
-    for script in SCRIPTS.split("# ").skip(1) {
+    for script in scripts.split("# ").skip(1) {
         let (name, lines) = script.split_once('\n').expect("a name");
         if !is_chosen(name) {
             continue;

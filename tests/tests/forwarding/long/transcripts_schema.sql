@@ -27,6 +27,7 @@ CREATE FUNCTION three_notes() RETURNS SETOF notes LANGUAGE sql
 CREATE FUNCTION count_items() RETURNS bigint LANGUAGE plpgsql STABLE AS 'BEGIN RETURN (SELECT count(*) FROM items); END';
 CREATE FUNCTION add_and_note(int, int) RETURNS int LANGUAGE sql AS 'SELECT note(''added''); SELECT $1 + $2';
 CREATE OPERATOR <+> (function = add_and_note, leftarg = int, rightarg = int);
+CREATE FUNCTION with_default(int DEFAULT nextval('numbers')) RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN $1; END';
 -- Only its name is that of a function that runs on the replica.
 CREATE FUNCTION other.random() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN note(''random''); END';
 CREATE FUNCTION set_there(name text, setting text, is_local boolean) RETURNS text LANGUAGE plpgsql
