@@ -1,9 +1,9 @@
-//! PostgreSQL's isolation suite, with its sessions on two replicas and its expected output unchanged.
+//! PostgreSQL's isolation suite, with its sessions on two replicas, against its own expected output.
 //!
 //! Every specification runs. One that needs what forwarding refuses must be in `isolation_exceptions.txt`, and must
 //! first differ from the expected output in the way that is stated there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -19,13 +19,14 @@ use crate::rig::Rig;
 /// A specification that does not pass.
 struct Exception<'a> {
     reason: &'a str,
-    /// Part of the first line that is not the expected one.
+    /// Part of [`Difference::found`].
     symptom: &'a str,
 }
 
 #[test]
 fn postgresqls_isolation_tests_pass_through_two_replicas_except_for_the_listed_ones() {
     let rig = Rig::start("forwarding-isolation", &[0, 0]);
+    rig.clear();
     let binaries = &rig.group.cluster.server.binaries;
     let suite = PostgresSource::prepared(binaries)
         .expect("the server's source package")
@@ -48,7 +49,7 @@ fn postgresqls_isolation_tests_pass_through_two_replicas_except_for_the_listed_o
                 *reasons.entry(exception.reason).or_default() += 1;
             }
             (Err(difference), _) => {
-                println!("{name}: {difference}");
+                println!("{name}, line {}: {:?}", difference.line_number, difference.found);
                 problems.push(format!("{name} fails"));
             }
         }
@@ -76,36 +77,76 @@ fn exceptions<'a>(list: &'a str, major: &str) -> BTreeMap<&'a str, Exception<'a>
     exceptions
 }
 
-/// The first line of the output that no expected file has there.
+/// The place where the output leaves all expected files.
 struct Difference {
-    number: usize,
+    line_number: usize,
+    /// The first unexpected line, and the rest of its step up to an error.
     found: String,
-    expected: String,
-    step: String,
 }
 
-impl std::fmt::Display for Difference {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Difference {
-            number,
-            found,
-            expected,
-            step,
-        } = self;
-        write!(
-            formatter,
-            "line {number} is {found:?}, not {expected:?}, after {step:?}"
-        )
+/// The rest of an expected file: each session's notices, and all other lines. A notice takes a longer way than the news that its
+/// session waits for a lock, so `isolationtester` may print it later than it would with one server.
+struct Expected<'a>(BTreeMap<&'a str, VecDeque<&'a str>>);
+
+impl<'a> Expected<'a> {
+    fn new(file: &'a str) -> Expected<'a> {
+        let mut streams = BTreeMap::<_, VecDeque<_>>::new();
+        for line in file.lines() {
+            streams
+                .entry(Expected::stream_of(line))
+                .or_default()
+                .push_back(line);
+        }
+        Expected(streams)
+    }
+
+    fn stream_of(line: &str) -> &str {
+        line.split_once(": NOTICE:  ").map_or("", |(session, _)| session)
+    }
+
+    fn take(&mut self, line: &str) -> bool {
+        self.0
+            .get_mut(Expected::stream_of(line))
+            .and_then(VecDeque::pop_front)
+            == Some(line)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.0.values().all(VecDeque::is_empty)
     }
 }
 
-/// Runs one specification up to its first difference. Returns the number of its permutations.
+/// Reads the output up to its first difference. Returns the number of permutations.
+fn compare(mut lines: impl Iterator<Item = String>, files: &[String]) -> Result<usize, Difference> {
+    let mut candidates = Vec::from_iter(files.iter().map(|file| Expected::new(file)));
+    let (mut line_number, mut permutations) = (1, 0);
+    while let Some(mut found) = lines.next() {
+        candidates.retain_mut(|expected| expected.take(&found));
+        if candidates.is_empty() {
+            while !found.contains("ERROR:") {
+                let Some(line) = lines.next().filter(|line| !line.starts_with("step ")) else {
+                    break;
+                };
+                found = format!("{found}\n{line}");
+            }
+            return Err(Difference { line_number, found });
+        }
+        line_number += 1;
+        permutations += usize::from(found.starts_with("starting permutation"));
+    }
+    if !candidates.iter().any(Expected::is_complete) {
+        let found = "the end".to_owned();
+        return Err(Difference { line_number, found });
+    }
+    Ok(permutations)
+}
+
+/// Runs one specification, and returns the result of [`compare`].
 fn run(rig: &Rig, suite: &Path, name: &str, port: u16) -> Result<usize, Difference> {
     let suffixes = std::iter::once(String::new()).chain((0..10).map(|number| format!("_{number}")));
     let files = suffixes
         .filter_map(|suffix| fs::read_to_string(suite.join(format!("expected/{name}{suffix}.out"))).ok());
     let files = Vec::from_iter(files);
-    let mut candidates = Vec::from_iter(files.iter().map(|file| Vec::from_iter(file.lines())));
 
     let program = pg_isolation_regress(&rig.group.cluster.server.binaries).expect("find the test program");
     let (output, input) = std::io::pipe().expect("make a pipe");
@@ -127,26 +168,7 @@ fn run(rig: &Rig, suite: &Path, name: &str, port: u16) -> Result<usize, Differen
         .stderr(input)
         .spawn()
         .expect("start isolationtester");
-    let lines = BufReader::new(output).lines().map(|line| line.ok()).chain([None]);
-    let (mut outcome, mut step) = (Ok(0), String::new());
-    for (index, line) in lines.enumerate() {
-        let expected = candidates[0].get(index).copied().unwrap_or_default().to_owned();
-        candidates.retain(|lines| lines.get(index).copied() == line.as_deref());
-        let found = line.unwrap_or_default();
-        if candidates.is_empty() {
-            outcome = Err(Difference {
-                number: index + 1,
-                found,
-                expected,
-                step,
-            });
-            break;
-        } else if found.starts_with("starting permutation") {
-            outcome = outcome.map(|count| count + 1);
-        } else if found.starts_with("step ") {
-            step = found;
-        }
-    }
+    let outcome = compare(BufReader::new(output).lines().map_while(Result::ok), &files);
     tester.kill().expect("kill isolationtester");
     tester.wait().expect("wait for isolationtester");
     outcome

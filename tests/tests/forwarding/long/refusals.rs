@@ -64,7 +64,8 @@ const OTHERS: [&str; 23] = [
     "UPDATE t SET a = 1 RETURNING ARRAY[ROW(a, a)]",
 ];
 /// These keep PostgreSQL's own errors.
-const STOCK: [(&str, &str); 7] = [
+const STOCK: [(&str, &str); 8] = [
+    ("SELECT change(), most_common_vals FROM pg_stats", "0A000"),
     (
         "PREPARE echo (int) AS SELECT $1; EXECUTE echo (change())",
         "25006",

@@ -125,8 +125,7 @@ fn a_cancel_and_a_timeout_reach_the_companion(rig: &Rig) {
             &format!("ROLLBACK TO a; SET LOCAL {timeout} = '1s'"),
         );
         assert_eq!(code(&mut session, blocked), expected);
-        let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
-        assert_eq!(value(&mut holder, waiting), "0");
+        rig.wait_on_writer("SELECT NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted)");
     }
     execute(&mut session, "ROLLBACK TO a; INSERT INTO t VALUES (20); COMMIT");
     assert_eq!(sum(&mut session), "33");
