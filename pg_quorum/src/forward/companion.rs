@@ -1,9 +1,11 @@
 //! The connection to the companion: opening it, and running batches of statements with one round trip each.
 
+use std::cell::Cell;
 use std::ffi::{CStr, CString};
 use std::time::{Duration, Instant};
 
 use pgrx::PgSqlErrorCode;
+use pgrx::pg_sys::panic::CaughtError;
 
 use super::protocol::{self, Call};
 use super::statement::Statement;
@@ -72,6 +74,8 @@ pub struct Companion {
     /// The writer that was listed when the connection was opened.
     address: Option<Address>,
     is_in_flight: bool,
+    /// The local error for which a commit has been asked to cancel.
+    passed_cancel: Cell<Option<CaughtError>>,
 }
 
 impl Companion {
@@ -83,6 +87,7 @@ impl Companion {
             connection,
             address,
             is_in_flight: false,
+            passed_cancel: Cell::new(None),
         };
         let (role, database) = backend::login();
         match companion.run(&[Call::Open { role, database }.to_sql()], Wait::Statement) {
@@ -102,6 +107,10 @@ impl Companion {
     /// Returns the last answer of this name.
     pub fn answer(&self, name: &CStr) -> String {
         self.connection.status(name)
+    }
+
+    pub fn take_passed_cancel(&self) -> Option<CaughtError> {
+        self.passed_cancel.take()
     }
 
     /// Checks without waiting that the companion still exists.
@@ -234,7 +243,7 @@ impl Companion {
                 }
             }
             Wait::Commit if !notices.is_empty() => {
-                backend::without_error(notify);
+                backend::catch(notify);
             }
             Wait::Commit | Wait::Rollback { .. } => {}
         }
@@ -251,12 +260,17 @@ impl Companion {
             _ if backend::is_terminating() => {
                 return lost("The session was terminated while it waited for the writer.");
             }
-            Wait::Commit if backend::take_cancel() => self.connection.cancel(),
+            Wait::Commit => {
+                if let Some(error) = backend::take_cancel() {
+                    self.passed_cancel.set(Some(error));
+                    self.connection.cancel();
+                }
+            }
             Wait::Rollback { since, .. } if since.elapsed() >= ROLLBACK_TIMEOUT => {
                 return lost("The writer has not answered a rollback.");
             }
             Wait::Rollback { cancels: true, .. } => self.connection.cancel(),
-            Wait::Commit | Wait::Rollback { .. } => {}
+            Wait::Rollback { .. } => {}
         }
         Ok(())
     }

@@ -56,13 +56,15 @@ pub fn wait() {
         needed,
     }));
     if !limit.is_zero() && (missed.is_none() || outcome.has_written) {
-        let is_interrupted = || backend::take_cancel() || backend::is_terminating();
+        let is_interrupted = || backend::is_cancel_pending() || backend::is_terminating();
         if state.wait_for_vdl(needed, Some(limit), &is_interrupted) != LogWait::Reached {
             warn(outcome);
         }
     }
     // A cancel has come too late, and its error would invite a retry.
-    backend::take_cancel();
+    if outcome.is_committed {
+        backend::take_cancel();
+    }
     check_lag();
 }
 

@@ -206,21 +206,26 @@ pub fn commit() -> Result<(), RemoteReport> {
         commands.push(c"COMMIT".to_owned());
         backend::hold_interrupts();
         let (result, outcome) = session.end(&commands, Wait::Commit);
-        (result, outcome.filter(|outcome| outcome.is_committed))
+        (
+            result,
+            outcome.filter(|outcome| outcome.is_committed),
+            session.companion.take_passed_cancel(),
+        )
     };
-    let (result, committed) = with_session(commit).expect("a moved transaction has a companion");
+    let (result, committed, cancel) = with_session(commit).expect("a moved transaction has a companion");
     // Only the outcome counts: an error, such as that of a cancel, can also follow a commit.
     let Some(outcome) = committed else {
         backend::resume_interrupts();
         return match result {
-            Err(Failure::Error(error)) => Err(error),
+            // Only this server knows why it has canceled.
+            Err(Failure::Error(error)) => cancel.map_or(Err(error), |cancel| cancel.rethrow()),
             Err(Failure::Lost(reason)) => end_in_doubt(reason),
             Ok(()) => end_in_doubt("The writer has reported no outcome.".to_owned()),
         };
     };
     HOLDS_INTERRUPTS.set(true);
     replay::expect(outcome);
-    let has_applied = backend::without_error(|| {
+    let refusal = backend::catch(|| {
         with_session(|session| {
             session.is_in_transaction = false;
             session.take_changes().iter().for_each(apply);
@@ -228,7 +233,7 @@ pub fn commit() -> Result<(), RemoteReport> {
     });
     match result {
         Err(lost @ Failure::Lost(_)) => note_loss(lost),
-        _ if !has_applied => note_loss(Failure::Lost(
+        _ if refusal.is_some() => note_loss(Failure::Lost(
             "This replica has refused a setting that the commit has changed.".to_owned(),
         )),
         _ => {}

@@ -1,6 +1,6 @@
 //! The parameters that describe a server's machine or role, and so never go to the volume.
 
-const NAMES: [&str; 28] = [
+const NAMES: [&str; 29] = [
     "cluster_name",
     "dynamic_shared_memory_type",
     "event_source",
@@ -18,6 +18,7 @@ const NAMES: [&str; 28] = [
     "pg_quorum.cache_size",
     "pg_quorum.failover_priority",
     "pg_quorum.follow_writer",
+    "pg_quorum.forward_conninfo",
     "pg_quorum.hibernate_cache",
     "pg_quorum.ignored_roles",
     "pg_quorum.min_free_space",

@@ -5,6 +5,7 @@ use std::ffi::{CStr, CString, c_char, c_int};
 use std::panic::AssertUnwindSafe;
 
 use pgrx::PgTryBuilder;
+use pgrx::pg_sys::panic::CaughtError;
 use pgrx::pg_sys::{self, Oid};
 use types::Lsn;
 
@@ -195,29 +196,37 @@ pub fn is_terminating() -> bool {
     unsafe { (&raw const pg_sys::ProcDiePending).read_volatile() != 0 }
 }
 
-/// Whether a cancel is pending. It no longer is afterwards.
-pub fn take_cancel() -> bool {
+pub fn is_cancel_pending() -> bool {
     // SAFETY: a flag of this process, which a signal handler sets.
-    unsafe {
-        let is_pending = (&raw const pg_sys::QueryCancelPending).read_volatile() != 0;
-        if is_pending {
-            (&raw mut pg_sys::QueryCancelPending).write_volatile(0);
-        }
-        is_pending
-    }
+    unsafe { (&raw const pg_sys::QueryCancelPending).read_volatile() != 0 }
 }
 
-/// Runs work that takes no locks, and ignores its error. Returns whether it has succeeded.
-pub fn without_error(work: impl FnOnce()) -> bool {
+/// Processes a pending cancel even if interrupts are held off, and returns its error instead of raising it.
+///
+/// Clearing the flag would not do. Before 17, a conflict with recovery also sets a private flag, which would end the session
+/// with 40001 when it reads its next message (`ProcessInterrupts`, postgres.c 15.18).
+pub fn take_cancel() -> Option<CaughtError> {
+    if !is_cancel_pending() || is_terminating() {
+        return None;
+    }
+    // SAFETY: the error comes before any barrier is processed, and `catch` restores the count.
+    catch(|| unsafe {
+        pg_sys::InterruptHoldoffCount = 0;
+        pg_sys::ProcessInterrupts();
+    })
+}
+
+/// Runs work that takes no locks, and returns its error instead of raising it.
+pub fn catch(work: impl FnOnce()) -> Option<CaughtError> {
     let work = AssertUnwindSafe(|| {
         work();
-        true
+        None
     });
     // SAFETY: a plain variable of this process, which an ERROR sets to zero.
     unsafe {
         let holds = pg_sys::InterruptHoldoffCount;
-        let has_succeeded = PgTryBuilder::new(work).catch_others(|_| false).execute();
+        let error = PgTryBuilder::new(work).catch_others(Some).execute();
         pg_sys::InterruptHoldoffCount = holds;
-        has_succeeded
+        error
     }
 }
