@@ -19,7 +19,7 @@ use crate::pg::session::interrupts;
 use crate::pg::session::wait_event::WaitEvent;
 use crate::settings::forwarding;
 
-/// How long to try to connect, and to wait for a rollback.
+/// How long to try to connect, also for a cancel, and how long to wait for a rollback.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to check for interrupts and for another writer, and to repeat a cancel. The writer ignores a cancel that arrives
@@ -263,13 +263,13 @@ impl Companion {
             Wait::Commit => {
                 if let Some(error) = backend::take_cancel() {
                     self.passed_cancel.set(Some(error));
-                    self.connection.cancel();
+                    self.connection.cancel(CONNECT_TIMEOUT)?;
                 }
             }
             Wait::Rollback { since, .. } if since.elapsed() >= ROLLBACK_TIMEOUT => {
                 return lost("The writer has not answered a rollback.");
             }
-            Wait::Rollback { cancels: true, .. } => self.connection.cancel(),
+            Wait::Rollback { cancels: true, .. } => self.connection.cancel(CONNECT_TIMEOUT)?,
             Wait::Rollback { .. } => {}
         }
         Ok(())

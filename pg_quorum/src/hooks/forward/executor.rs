@@ -10,7 +10,8 @@ use pgrx::pg_sys::{self, ObjectAccessType, Oid};
 use super::scan;
 use crate::forward::{routing, session};
 use crate::pg::forward::backend;
-use crate::pg::forward::plans::{self, Findings, Need, Origin};
+use crate::pg::forward::needs::{self, Findings, Need};
+use crate::pg::forward::plans::{self, Origin};
 
 static NEXT_PLANNER: OnceLock<pg_sys::planner_hook_type> = OnceLock::new();
 static NEXT_START: OnceLock<pg_sys::ExecutorStart_hook_type> = OnceLock::new();
@@ -70,7 +71,7 @@ unsafe extern "C-unwind" fn before_planning(
     // SAFETY: guaranteed by the caller.
     unsafe {
         // Here, the function would not see the transaction's writes, and might fail for that reason.
-        let must_not_plan = (*found).insert(plans::search(query)).has_stable_function
+        let must_not_plan = (*found).insert(needs::search(query)).has_stable_function
             && routing::runs_on_writer(Need::None)
             && (plans::is_clients_text(text) || plans::is_executed_text(text));
         if must_not_plan {
@@ -166,7 +167,7 @@ unsafe extern "C-unwind" fn object_access(
 unsafe extern "C-unwind" fn check_function(function: Oid) {
     if routing::is_on() {
         // A lock on this replica would not exclude the sessions that take it on the writer.
-        if plans::is_advisory_lock_function(function) {
+        if needs::is_advisory_lock_function(function) {
             routing::refuse("advisory locks in a query that runs on the replica");
         }
         if backend::is_outside_statement() && routing::runs_on_writer(Need::None) {

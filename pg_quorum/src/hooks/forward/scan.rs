@@ -12,7 +12,8 @@ use pgrx::pg_sys::{self, CmdType, CustomScanState, NodeTag, PlannedStmt, TupleTa
 use super::error_of;
 use crate::forward::statement::Statement;
 use crate::forward::{routing, session};
-use crate::pg::forward::plans::{self, Need, new_node};
+use crate::pg::forward::needs::Need;
+use crate::pg::forward::plans::{self, new_node};
 use crate::pg::forward::remote_report;
 use crate::pg::forward::values::{self, Rows};
 

@@ -12,7 +12,7 @@ use crate::forward::statement::Statement;
 use crate::forward::{protocol, replay, routing, session, writer};
 use crate::hooks::xact;
 use crate::pg::forward::commands::{self, Command};
-use crate::pg::forward::plans::Need;
+use crate::pg::forward::needs::Need;
 use crate::pg::forward::values::{self, Rows};
 use crate::pg::forward::{backend, remote_report, settings};
 

@@ -5,7 +5,7 @@ use std::ptr::null_mut;
 
 use pgrx::pg_sys::{self, DiscardMode, Node, NodeTag, PlannedStmt, TransactionStmtKind, VariableSetKind};
 
-use super::plans::{self, Need};
+use super::needs::{self, Need};
 use crate::pg::session::nodes::{list_cells, text};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -150,7 +150,7 @@ fn classify_explain(statement: &pg_sys::ExplainStmt) -> Command {
         match (*query).utilityStmt.as_ref().map(|command| command.type_) {
             Some(NodeTag::T_CreateTableAsStmt) if executes => Command::Unsupported,
             Some(_) => Command::ReadsHere,
-            None if executes => Command::Explain(plans::search(query).need),
+            None if executes => Command::Explain(needs::search(query).need),
             None => Command::Explain(Need::None),
         }
     }

@@ -5,13 +5,14 @@
 use std::cell::RefCell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, mpsc};
 use std::time::Duration;
 
 use pgrx::pg_sys::Oid;
 
 use super::remote_report::RemoteReport;
 use crate::os::elf::exported;
+use crate::os::thread::spawn_quiet_thread;
 use crate::pg::session::nodes::text;
 
 type Handle = *mut c_void;
@@ -239,14 +240,28 @@ impl Connection {
     }
 
     /// Asks the server to cancel the current statement, and waits until it has signaled the session. It may have no effect.
-    pub fn cancel(&self) {
-        let mut message = [0; 256];
-        // SAFETY: a live connection and a buffer of ours. Both functions accept null.
-        unsafe {
-            let request = (PQ.PQgetCancel)(self.0);
-            (PQ.PQcancel)(request, message.as_mut_ptr(), message.len() as c_int);
-            (PQ.PQfreeCancel)(request);
-        }
+    /// `PQcancel` has no timeout, so it runs on a thread.
+    ///
+    /// # Errors
+    /// The server does not answer in time. The connection must not be used again, because the cancel may still arrive.
+    pub fn cancel(&self, timeout: Duration) -> Result<(), Broken> {
+        // SAFETY: a live connection. The result is a copy, which any thread may use.
+        let request = unsafe { (PQ.PQgetCancel)(self.0) } as usize;
+        let (sender, receiver) = mpsc::channel();
+        let send = move || {
+            let mut message = [0; 256];
+            // SAFETY: only this thread has the request. Both functions accept null.
+            unsafe {
+                (PQ.PQcancel)(request as Handle, message.as_mut_ptr(), message.len() as c_int);
+                (PQ.PQfreeCancel)(request as Handle);
+            }
+            let _ = sender.send(());
+        };
+        spawn_quiet_thread("cancel", send)
+            .map_err(|error| Broken(format!("Could not send a cancel request: {error}.")))?;
+        receiver
+            .recv_timeout(timeout)
+            .map_err(|_| Broken("The writer has not answered a cancel request.".to_owned()))
     }
 }
 

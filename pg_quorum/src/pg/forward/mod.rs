@@ -3,6 +3,7 @@
 pub mod backend;
 pub mod commands;
 pub mod libpq;
+pub mod needs;
 pub mod plans;
 pub mod remote_report;
 pub mod settings;
