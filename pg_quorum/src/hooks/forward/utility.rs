@@ -180,8 +180,13 @@ fn need_of(command: Command, name: impl FnOnce() -> String) -> Option<Need> {
             unsafe { pg_sys::RequireTransactionBlock(true, c"LOCK TABLE".as_ptr()) };
             Some(Need::Function)
         }
-        // Outside a block, it only causes PostgreSQL's own warning.
-        Command::SetConstraints => backend::is_in_transaction_block().then_some(Need::Function),
+        Command::SetConstraints => {
+            if routing::runs_on_writer(Need::Function) {
+                // SAFETY: a constant text. The companion is always in a block, and would not warn.
+                unsafe { pg_sys::WarnNoTransactionBlock(true, c"SET CONSTRAINTS".as_ptr()) };
+            }
+            Some(Need::Function)
+        }
         Command::ShowIsolation => routing::is_serializable().then_some(Need::None),
         Command::RuleAction => routing::refuse("statements that rules rewrite"),
         Command::ReadsHere if routing::runs_on_writer(Need::None) => routing::refuse(&format!(

@@ -134,11 +134,6 @@ pub fn has_failed() -> bool {
     unsafe { pg_sys::IsAbortedTransactionBlockState() }
 }
 
-pub fn is_in_transaction_block() -> bool {
-    // SAFETY: reads this process's transaction state.
-    unsafe { pg_sys::IsTransactionBlock() }
-}
-
 /// Whether the isolation level is REPEATABLE READ or higher.
 pub fn has_one_snapshot() -> bool {
     // SAFETY: a plain variable of this process.

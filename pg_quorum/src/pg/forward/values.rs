@@ -91,6 +91,10 @@ unsafe fn columns_of(row: TupleDesc) -> Vec<(CString, Oid, c_int)> {
 
 /// Whether the type and all types in it have a binary form.
 fn has_binary_form(type_id: Oid) -> bool {
+    // Their receive functions refuse an empty vector.
+    if [pg_sys::OIDVECTOROID, pg_sys::INT2VECTOROID].contains(&type_id) {
+        return false;
+    }
     // SAFETY: catalog lookups in a transaction.
     let parts = unsafe {
         match pg_sys::get_typtype(type_id) as u8 {
