@@ -70,7 +70,7 @@ impl Inflow {
         let reason = match &self.relay {
             Some(relay) if relay.is_current() => match relay.report.state {
                 FollowerState::Streaming => return None,
-                state => format!("{}: {}", state.name(), relay.report.message),
+                state => format!("{}: {}", state.name(), relay.report.message.replace('\n', " ")),
             },
             _ => "no relay is running: see quorumctl follower run".to_owned(),
         };

@@ -6,6 +6,7 @@ mod figures;
 mod promotions;
 mod rejoins;
 mod relays;
+mod replicas;
 mod seeds;
 mod service;
 mod switchovers;
