@@ -12,8 +12,8 @@ use crate::ledger;
 const SWITCHOVERS: usize = 10;
 /// The number of switchovers in a story with only one twist. Each volume then has had both roles.
 const FEW_SWITCHOVERS: usize = 2;
-/// A little more than the usual number of messages that a switchover sends and receives.
-const MESSAGES: usize = 900;
+/// The last message after which a random fault strikes a command. A switchover sends and receives more than 900 before its promotion.
+const MESSAGES: usize = 1400;
 /// The longest period of random faults. Each switchover has one.
 const FAULTS: Duration = Duration::from_secs(4);
 /// The longest time until the operator repeats a command.
