@@ -115,6 +115,12 @@ impl LocatedVolume {
         let mut listings = self.follower_listings();
         let source = self.membership.source().map(|source| source.volume);
         listings.retain(|listing| listing.is_follower_of(self.volume, source));
+        // A rejoin replaces a follower by one with the same name.
+        let current = listings
+            .iter()
+            .filter(|listing| listing.is_current() && !listing.report.name.is_empty());
+        let names = BTreeSet::from_iter(current.map(|listing| listing.report.name.clone()));
+        listings.retain(|listing| listing.is_current() || !names.contains(&listing.report.name));
         listings
     }
 

@@ -86,6 +86,10 @@ struct Conversation {
     deadline: Instant,
 }
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost each commit an allocation"
+)]
 enum Event {
     Change(Outcome),
     Message(AppendRequest),

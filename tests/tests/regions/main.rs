@@ -23,5 +23,9 @@ fn a_far_replica_shows_commits_and_becomes_the_writer_in_a_switchover() {
     sql::execute(&mut sql::connect(&west.uri()), "INSERT INTO t VALUES (2)");
     wait_until(&east, "pg_is_in_recovery() AND sum(a) = 3 FROM t");
     assert_eq!(regions[EAST].status()["role"], "follower");
-    assert!(regions.switch_over_to(WEST).contains("is the writer"));
+    let repeated = regions.switch_over_to(WEST);
+    assert!(
+        repeated.contains("no role was changed") && !repeated.contains("Nothing was lost"),
+        "{repeated}"
+    );
 }

@@ -26,6 +26,9 @@ use crate::{Attachment, ClientConfig, TakeError, observe_volume, update_slots};
 /// How long a promotion tries to fence the source, and then waits for each part of its log.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a promotion pauses between two attempts to fence the source.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
 /// A change of the primary.
 pub struct Switchover<'a> {
     /// Both name their volume.
@@ -129,16 +132,27 @@ impl Switchover<'_> {
     /// # Errors
     /// The follower cannot be taken, or its role cannot be saved.
     pub async fn promote(&self) -> Result<Promotion, RoleError> {
-        let fencing = async {
+        let attempt = || async {
             let (follower, source) = self.check().await?;
             match is_pending(&follower, &source) {
                 true => Ok(None),
                 false => self.demote(&follower).await.map(Some),
             }
         };
+        let mut problem = RoleError::SourceTimedOut(SOURCE_TIMEOUT);
+        // A failover of the source or a rival makes an attempt fail quickly, which is no reason to lose commits.
+        let fencing = async {
+            loop {
+                match attempt().await {
+                    Ok(fenced) => return fenced,
+                    Err(error) => problem = error,
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        };
         let loss = match tokio::time::timeout(SOURCE_TIMEOUT, fencing).await {
-            Ok(Ok(None)) => return self.take_back(None).await,
-            Ok(Ok(Some((held, handover)))) => {
+            Ok(None) => return self.take_back(None).await,
+            Ok(Some((held, handover))) => {
                 // The old primary's region is in trouble, so commits must not wait for it.
                 let handover = Handover {
                     bound: None,
@@ -149,9 +163,9 @@ impl Switchover<'_> {
                     outcome => return outcome,
                 }
             }
-            Ok(Err(loss)) => loss,
-            Err(_) => RoleError::SourceTimedOut(SOURCE_TIMEOUT),
+            Err(_) => problem,
         };
+        (self.progress)("promoting the follower without the end of its source's log");
         let mut held = HeldVolume::take(self.follower, &self.owner, Taker::Relay, true).await?;
         let (volume, end) = (held.attachment.volume, held.attachment.vdl);
         // Their readers may have seen commits that are lost.

@@ -170,7 +170,7 @@ pub fn commit_end() -> Option<Lsn> {
     // SAFETY: variables of this process. The transaction keeps its ID until after the callbacks.
     unsafe {
         (pg_sys::GetTopTransactionIdIfAny() != pg_sys::InvalidTransactionId)
-            .then(|| Lsn(pg_sys::XactLastCommitEnd))
+            .then_some(Lsn(pg_sys::XactLastCommitEnd))
     }
 }
 

@@ -150,7 +150,11 @@ fn both_supervisors_and_gateways_follow_a_switchover_and_the_way_back() {
     wait_for_rows(east, &source.reader_uri, 4);
     let refusal = east.try_psql(&source.uri, "SELECT").unwrap_err();
     assert!(refusal.contains(&follower.volume.to_string()), "{refusal}");
-    assert_eq!(wait_until_streaming(east).regions.followers, []);
+    wait_for(
+        "the new primary is no longer listed as a follower",
+        TIMEOUT,
+        || wait_until_streaming(east).regions.followers.is_empty(),
+    );
 
     let renewed: Access = west.database(&["reset-password", "shop"]);
     wait_for("the follower has the new password", TIMEOUT, || {

@@ -12,8 +12,8 @@ use crate::commands::archive::health::archive_health;
 /// The most lag with which to begin, because the database has no writer until the follower has caught up.
 const MAX_LAG: Duration = Duration::from_secs(5);
 
-/// Checks that the follower is current, and could protect the data by itself.
-pub fn check_follower(follower: &LocatedVolume) -> Result<()> {
+/// Checks that the follower is current.
+pub fn check_relay(follower: &LocatedVolume) -> Result<()> {
     let relay = follower
         .relay_report()
         .filter(quorum::follow::FollowerListing::is_current);
@@ -31,10 +31,19 @@ pub fn check_follower(follower: &LocatedVolume) -> Result<()> {
         relay.lag().as_secs(),
         MAX_LAG.as_secs()
     );
+    Ok(())
+}
+
+/// Checks that the follower could protect the data by itself.
+pub fn check_archive(follower: &LocatedVolume) -> Result<()> {
+    let health = archive_health(follower);
     ensure!(
-        archive_health(follower).is_restorable == Some(true),
+        health.is_restorable == Some(true),
         "the follower has no archive from which it could be restored: see quorumctl archive status"
     );
+    if let Some(problem) = health.problem {
+        eprintln!("quorumctl: warning: the follower's archive: {problem}");
+    }
     Ok(())
 }
 

@@ -117,7 +117,7 @@ async fn find_created(
     let Some(found) = named.iter().find(follows) else {
         return match named.first().zip(name) {
             Some((other, name)) => bail!(
-                "volume {} is named {name}, and does not follow this source: choose another --name",
+                "volume {} is named {name}, and does not follow this source: check that --nodes and --source are not swapped, or choose another --name",
                 other.volume
             ),
             None => Ok(None),

@@ -10,6 +10,9 @@ mod set;
 mod status;
 mod switchover;
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use client::{ClientConfig, HeldVolume, LocatedVolume, NodeWatch, VolumeList};
@@ -88,7 +91,7 @@ fn owner(command: &str) -> Owner {
 
 /// Lists the volumes of `--volume`, or of all the user's tokens, without opening any.
 #[derive(Default)]
-struct Volumes(Vec<NodeWatch>);
+struct Volumes(BTreeMap<Option<PathBuf>, NodeWatch>);
 
 impl Volumes {
     async fn list(&mut self, invocation: &Invocation<'_>) -> Result<Vec<LocatedVolume>> {
@@ -96,10 +99,19 @@ impl Volumes {
         if invocation.volume.is_none() {
             configs.extend(invocation.further_configs()?);
         }
-        self.0.resize_with(configs.len(), NodeWatch::default);
+        // A connection keeps the token with which it was made.
+        let token = |config: &ClientConfig| {
+            config
+                .transport
+                .token
+                .as_ref()
+                .map(|token| token.path().to_owned())
+        };
+        self.0
+            .retain(|known, _| configs.iter().any(|config| token(config) == *known));
         let (mut volumes, mut problem) = (Vec::new(), None);
-        for (watch, config) in self.0.iter_mut().zip(&configs) {
-            let reports = watch.query(config).await?;
+        for config in &configs {
+            let reports = self.0.entry(token(config)).or_default().query(config).await?;
             if reports.iter().all(|report| report.outcome.is_err()) {
                 problem = reports.first().and_then(|report| {
                     Some(format!("{} {}", report.address, report.outcome.as_ref().err()?))

@@ -104,7 +104,15 @@ impl Role {
             .followers
             .iter()
             .filter_map(|follower| follower.problem(&format!("the follower {} of {name}", follower.volume)));
-        own.into_iter().chain(others).collect()
+        let is_mutual = self.is_handed_over
+            && self
+                .followers
+                .iter()
+                .any(|follower| Some(follower.volume) == self.source);
+        let mutual = is_mutual.then(|| {
+            format!("{name} and its source follow each other: if a switchover was interrupted, repeat it")
+        });
+        own.into_iter().chain(others).chain(mutual).collect()
     }
 
     fn rows(&self, name: &str) -> Vec<Vec<String>> {

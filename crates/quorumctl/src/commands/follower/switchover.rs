@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use client::{ClientConfig, LocatedVolume, Promotion, ServerList, Switchover, locate_volume};
+use client::{ClientConfig, LocatedVolume, Promotion, RoleError, ServerList, Switchover, locate_volume};
 use input::Seconds;
 use quorum::follow::FollowerListing;
 use quorum::succession::{ServerReport, ServerState};
 use serde::Serialize;
 use types::VolumeId;
 
-use super::checks::{check_follower, check_source};
+use super::checks::{check_archive, check_relay, check_source};
 use super::set::{self, BoundJson};
 use super::{label, own_config, owner, source_config};
 use crate::commands::clone::moment::last_transaction;
@@ -69,6 +69,8 @@ struct Outcome {
     volume: VolumeId,
     /// The LSN from which on the volume is the primary.
     primary_since: String,
+    /// Whether the command has found it so.
+    was_primary: bool,
     /// `None` if nothing is lost.
     loss: Option<Loss>,
     writer: Option<Writer>,
@@ -115,18 +117,22 @@ pub async fn switch_over(invocation: &Invocation<'_>, command: &SwitchoverComman
             .context("the source cannot be reached; if it is lost, use quorumctl follower promote")?;
         // An interrupted switchover has left no writer, so nothing may hold it up.
         if located.membership.source().is_none() {
+            check_relay(&target.located).context(unchanged)?;
             if !command.without_replica {
                 let replica = successor
                     .as_ref()
                     .context("the follower has no running replica: start one, or add --without-replica");
                 replica.and_then(check_replica).context(unchanged)?;
             }
-            check_follower(&target.located).context(unchanged)?;
+            check_archive(&target.located).context(unchanged)?;
             check_source(&located, source, &target.config)
                 .await
                 .context(unchanged)?;
         }
         let outcome = target.switchover(source, "switchover").run().await;
+        if let Err(obstacle @ RoleError::Obstacle(_)) = outcome {
+            bail!("{obstacle}. If a switchover to its source was interrupted, repeat that one");
+        }
         promotion = Some(outcome.context(
             "the switchover is not complete, and the database may have no writer; repeat the command",
         )?);
@@ -249,7 +255,7 @@ impl Target {
         wanted: &Successor,
     ) -> Result<bool> {
         let writer = match &successor {
-            Some(successor) => self.make_writer(successor, wanted.timeout.0).await.map(Some),
+            Some(successor) => self.make_writer(successor, wanted).await.map(Some),
             None => Ok(None),
         };
         let replication = self.located.membership.replication.as_deref();
@@ -268,6 +274,7 @@ impl Target {
             bound: bound.map(Into::into),
             volume: self.located.volume,
             primary_since: end.to_string(),
+            was_primary: promotion.is_none(),
             loss: None,
             writer: writer.as_ref().ok().cloned().flatten().map(|server| Writer {
                 name: server.name,
@@ -316,11 +323,19 @@ impl Target {
     }
 
     /// Orders the replica to take the volume until it has. It may miss an order while it restarts, or has not learned the role.
-    async fn make_writer(&self, successor: &ServerReport, timeout: Duration) -> Result<ServerReport> {
+    async fn make_writer(&self, successor: &ServerReport, wanted: &Successor) -> Result<ServerReport> {
+        let timeout = wanted.timeout.0;
         let (list, began) = (ServerList::locate(&self.config).await?, Instant::now());
         let mut ordered_at: Option<Instant> = None;
         while began.elapsed() < timeout {
             let servers = list.running_servers().await.unwrap_or_default();
+            // The chosen replica may have stopped, and a supervisor may have started a writer.
+            if let Some(writer) = servers
+                .iter()
+                .find(|server| wanted.to.is_none() && !server.is_replica())
+            {
+                return Ok(writer.clone());
+            }
             match servers
                 .into_iter()
                 .find(|server| server.compute == successor.compute)
@@ -348,11 +363,15 @@ impl Target {
 
 /// `writer` is `None` after a failure, and `Some(None)` without a running server.
 fn describe(outcome: &Outcome, name: &str, writer: Option<&Option<ServerReport>>) -> String {
-    let mut lines = vec![format!(
-        "{name} is the primary, from {} on.",
-        outcome.primary_since
-    )];
+    let since = &outcome.primary_since;
+    let mut lines = vec![match outcome.was_primary {
+        true => format!("{name} has been a primary since {since}, so no role was changed."),
+        false => format!("{name} is the primary, from {since} on."),
+    }];
     match &outcome.loss {
+        None if outcome.was_primary => lines.push(
+            "If another region has been promoted since, there are two primaries: see quorumctl follower status there, and rejoin one of them.".to_owned(),
+        ),
         None => lines.push("Nothing was lost, and the former primary follows it.".to_owned()),
         Some(loss) => lines.extend(describe_loss(loss)),
     }
@@ -383,13 +402,15 @@ fn describe_loss(loss: &Loss) -> Vec<String> {
             .iter()
             .map(|time| format!("The last transaction that is kept ended at {time}.")),
     );
-    lines.push(match (&loss.source_end, loss.lost_bytes, loss.source_silence_seconds) {
-        (Some(end), Some(lost), Some(age)) => format!(
-            "The source had reached {end} when it was last heard, {age} s ago. Lost are {} of log up to there, and all that it has written since.",
+    lines.push("All that the source has written after that position is lost. Only a rejoin can tell how much that is.".to_owned());
+    if let (Some(end), Some(lost), Some(age)) =
+        (&loss.source_end, loss.lost_bytes, loss.source_silence_seconds)
+    {
+        lines.push(format!(
+            "The source had reached {end} when it was last heard, {age} s ago: {} further.",
             bytes(lost)
-        ),
-        _ => "All that the source has written after that position is lost.".to_owned(),
-    });
+        ));
+    }
     if !loss.dropped_slots.is_empty() {
         lines.push(format!(
             "Dropped replication slots: {}.",
