@@ -47,6 +47,11 @@ fn transcript(rig: &Rig, server: &Server, protocol: Protocol, lines: &[&str]) ->
         .iter()
         .map(|line| Vec::from_iter(line.trim_start_matches('!').split(" \\; ")));
     let mut answers = Vec::from_iter(statements.map(|statements| wire.run(protocol, &statements)));
+    // The protocol gives changed parameters no order.
+    for line in &mut answers {
+        line.chunk_by_mut(|one, next| one.starts_with("S ") && next.starts_with("S "))
+            .for_each(<[String]>::sort);
+    }
     answers.push(vec![value(&mut rig.writer(), "SELECT content()")]);
     answers
 }
