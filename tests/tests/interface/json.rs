@@ -8,10 +8,16 @@ use serde_json::Value;
 use super::databases;
 use super::listing::Listing;
 
-/// The first two print no JSON. The others need a second major version of PostgreSQL, a loss, or the archive of a deleted volume.
-const NOT_RUN: [&str; 6] = [
+/// The first three print no JSON. The others need a second major version of PostgreSQL, a second region, a loss, or the archive of a deleted volume.
+const NOT_RUN: [&str; 12] = [
     "completions",
     "wal fetch",
+    "follower run",
+    "follower create",
+    "follower switchover",
+    "follower promote",
+    "follower rejoin",
+    "follower set",
     "volume upgrade",
     "volume rebuild",
     "archive init",
@@ -19,7 +25,7 @@ const NOT_RUN: [&str; 6] = [
 ];
 
 /// Commands and their arguments, for a volume that is archived and has a replica. Paths are in the cluster's directory.
-const RUNS: [(&str, &str); 30] = [
+const RUNS: [(&str, &str); 31] = [
     ("pki init", "--dir pki"),
     ("pki node", "--dir pki --host 127.0.0.1"),
     ("pki compute", "--dir pki"),
@@ -38,6 +44,7 @@ const RUNS: [(&str, &str); 30] = [
     ("archive list", ""),
     ("volume settings", ""),
     ("doctor", ""),
+    ("follower status", ""),
     ("archive drill", "--bindir BINDIR"),
     // There is no spare node, so these two report a failure for the volume.
     ("node replace", "az3-2"),

@@ -285,13 +285,11 @@ fn a_replica_opens_on_a_follower_of_an_idle_volume() {
     execute(&east, "CREATE TABLE t AS SELECT 1 AS a; CHECKPOINT");
     write_megabytes(&east, 4);
     let end = lsn(&value(&east, "SELECT quorum.durable_lsn()").into());
-    wait_for("the nodes know the VDL", PATIENCE, || {
-        regions[EAST].cluster.status().iter().all(|node| node.vdl >= end)
-    });
-    east.kill_everything().expect("kill the writer");
+    // The nodes make pages only up to the writer's read point.
     wait_for("a snapshot after the checkpoint", PATIENCE, || {
         regions[EAST].json("archive status")["snapshot_lsn"].as_u64() >= Some(end - (1 << 20))
     });
+    east.kill_everything().expect("kill the writer");
     regions.create_follower();
     assert!(is_true(
         &regions.add_replica(WEST),
