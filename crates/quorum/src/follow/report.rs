@@ -176,15 +176,6 @@ impl Followers {
             .filter(|_| entry.received_at.until(now) < CURRENT_FOR)
     }
 
-    /// Whether the relay of a follower of `source` has reported in the last seconds.
-    pub fn is_followed(&self, source: VolumeId, now: Monotonic) -> bool {
-        let mut current = self
-            .0
-            .iter()
-            .filter(|entry| entry.received_at.until(now) < CURRENT_FOR);
-        current.any(|entry| entry.report.source == source)
-    }
-
     pub fn listings(&self, now: Monotonic) -> Vec<FollowerListing> {
         let listing = |entry: &Entry| FollowerListing {
             report: entry.report.clone(),
