@@ -194,11 +194,7 @@ impl Service {
             let base = inherited.as_ref().map(|source| source.policy.clone());
             let mut policy = base.unwrap_or_default().with(request.policy.clone())?;
             if request.policy.is_managed.is_none() {
-                policy.is_managed = volumes
-                    .servers(volume)
-                    .await?
-                    .iter()
-                    .all(|server| server.is_replica());
+                policy.is_managed = !volumes.has_writer(volume).await?;
             }
             if policy.is_managed {
                 service.installed(Some(postgres.into()))?;

@@ -57,6 +57,20 @@ impl Volumes {
         Ok(running.servers)
     }
 
+    /// Whether a writer is listed. One that has just started has its lease first, so this waits a moment for its announcement.
+    pub async fn has_writer(&self, volume: VolumeId) -> Result<bool, Problem> {
+        const TIMEOUT: Duration = Duration::from_secs(3);
+        const POLL: Duration = Duration::from_millis(100);
+        let began = Instant::now();
+        while self.servers(volume).await?.iter().all(ServerReport::is_replica) {
+            if began.elapsed() >= TIMEOUT || self.source(volume).is_some() || !self.is_leased(volume).await? {
+                return Ok(false);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(true)
+    }
+
     /// Whether a writer may be running. Unlike [`Volumes::servers`], this opens no segment and needs no quorum of the members.
     ///
     /// # Errors
