@@ -85,6 +85,24 @@ impl Survey {
         self.views.iter().flat_map(|view| view.reports.clone()).collect()
     }
 
+    /// Returns one report for each configured address, with the segments that any of the tokens shows.
+    pub fn nodes(&self) -> Vec<NodeReport> {
+        let mut reports = self.own().configured().to_vec();
+        for view in &self.views[1..] {
+            for (report, further) in reports.iter_mut().zip(view.configured()) {
+                let Ok(node) = &mut report.outcome else {
+                    continue;
+                };
+                for status in further.segments() {
+                    if node.segment(status.segment).is_none() {
+                        node.segments.push(status.clone());
+                    }
+                }
+            }
+        }
+        reports
+    }
+
     /// Returns a line for each volume that lacks copies, and for each token whose volume could not be checked.
     pub fn problems(&self) -> Vec<String> {
         [missing_copies(&self.reports()), self.failed_tokens()].concat()

@@ -53,7 +53,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &NodeCommand) -> Result<b
 
 async fn status(invocation: &Invocation<'_>) -> Result<bool> {
     let survey = Survey::query(invocation).await?;
-    let (reports, transport) = (survey.own().configured(), &survey.own().config.transport);
+    let (reports, transport) = (&survey.nodes(), &survey.own().config.transport);
     let healths = join_all(reports.iter().map(|report| health(report, transport))).await;
     let (mut rows, mut problems) = (Vec::new(), survey.problems());
     for (report, health) in reports.iter().zip(healths) {
@@ -75,6 +75,9 @@ async fn status(invocation: &Invocation<'_>) -> Result<bool> {
         print_json(&rows)?;
     } else {
         print_text(&text(reports))?;
+        for line in survey.skipped(None) {
+            eprintln!("note: {line}");
+        }
     }
     Ok(report_problems(&problems) && rows.iter().all(|row| row.is_well))
 }
