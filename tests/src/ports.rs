@@ -13,10 +13,10 @@ static NEXT: Mutex<u16> = Mutex::new(0);
 /// # Panics
 /// If the range has no such ports.
 pub fn free_ports(count: u16) -> u16 {
-    let base = std::env::var("PG_QUORUM_TEST_PORT_BASE")
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(DEFAULT_BASE);
+    let number = |variable| std::env::var(variable).ok()?.parse::<u16>().ok();
+    // Where tests cannot have their own networks, those that run together need different ranges.
+    let base = number("PG_QUORUM_TEST_PORT_BASE").unwrap_or(DEFAULT_BASE)
+        + number("NEXTEST_TEST_GLOBAL_SLOT").unwrap_or(0) * RANGE;
     let mut next = NEXT.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let is_free = |offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok();
     let first = (*next..RANGE)

@@ -1,9 +1,8 @@
 //! Directories for one test: gone when it passes, kept when it fails.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 
-use deployment::{Account, workspace_root};
+use deployment::Account;
 use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, StatxFlags, statvfs, statx};
 
 /// Files in memory outlive a killed process just as those on a disk, and take no time to sync or remove. Tests of disks that
@@ -11,25 +10,19 @@ use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, StatxFlags, statvfs, statx};
 const MEMORY: &str = "/dev/shm";
 const NEEDED_MEMORY_BYTES: u64 = 14 << 30;
 
-static COUNT: AtomicU32 = AtomicU32::new(0);
-
 /// A directory of the servers' account, deleted on drop unless the test panics.
 pub struct Scratch {
     path: PathBuf,
 }
 
 impl Scratch {
-    /// Creates a directory below `PG_QUORUM_TEST_DIR`, or else in the first of these that is suitable: `/dev/shm`, the
-    /// workspace's `target/`, `/var/tmp`.
+    /// Creates a directory below `PG_QUORUM_TEST_DIR`, or else in `/dev/shm` if that is suitable, or else in `/var/tmp`.
     ///
     /// # Panics
     /// If it cannot be created.
     pub fn new(account: &Account, name: &str) -> Scratch {
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        // All isolated tests have the same process ID.
-        let process = crate::kubernetes::isolation::owner().unwrap_or_else(std::process::id);
-        let name = format!("{name}-{process}-{number}");
-        let path = root(account).join(name);
+        // Isolated tests have the same process ID.
+        let path = root().join(format!("{name}-{:08x}", rand::random::<u32>()));
         account.create_dir(&path).expect("make a scratch directory");
         Scratch { path }
     }
@@ -39,19 +32,14 @@ impl Scratch {
     }
 }
 
-fn root(account: &Account) -> PathBuf {
+fn root() -> PathBuf {
     if let Some(root) = std::env::var_os("PG_QUORUM_TEST_DIR") {
         return PathBuf::from(root);
     }
     if !crate::is_full() && is_memory_suitable() {
         return Path::new(MEMORY).join("pg_quorum-tests");
     }
-    let target = workspace_root().join("target");
-    if account.can_enter(&target) {
-        target.join("system-tests")
-    } else {
-        PathBuf::from("/var/tmp/pg_quorum-tests")
-    }
+    PathBuf::from("/var/tmp/pg_quorum-tests")
 }
 
 fn is_memory_suitable() -> bool {

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use api::{Access, Compute, ComputeState, Database, State};
-use deployment::{Account, Daemon, Server, Settings, Signal, Supervisor, capture, tail};
+use deployment::{Account, Binaries, Daemon, Server, Settings, Signal, Supervisor, capture, tail};
 use postgres::Client;
 use serde::de::DeserializeOwned;
 
@@ -81,7 +81,14 @@ impl Service {
 
     /// Starts neither the supervisor nor a gateway.
     pub fn nodes_only(name: &str, options: Options) -> Service {
+        Service::nodes_of(&Binaries::locate(), name, options)
+    }
+
+    /// Like [`Service::nodes_only`], with the programs of another build.
+    #[doc(hidden)]
+    pub fn nodes_of(binaries: &Binaries, name: &str, options: Options) -> Service {
         let plan = Plan {
+            binaries: Some(binaries.clone()),
             node_flags: options.node_flags.clone(),
             plain: options.plain,
             ..Plan::default()
@@ -106,7 +113,7 @@ impl Service {
         for zone in ["az1", "az2", "az3"].iter().cycle().take(options.spare_nodes) {
             cluster.add_node(zone, &[]);
         }
-        let binaries = deployment::Binaries::locate().copy_all_to(&cluster.layout.bin(), &account);
+        let binaries = binaries.copy_all_to(&cluster.layout.bin(), &account);
         let first_port = free_ports(PORTS);
         let supervisor = Supervisor {
             layout: cluster.layout.clone(),

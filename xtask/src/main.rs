@@ -10,11 +10,13 @@ mod report;
 mod setup;
 mod verify;
 
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
+use deployment::{DIST_VARIABLE, cargo_profile};
 
 #[derive(Parser)]
 #[command(
@@ -80,6 +82,15 @@ fn main() -> ExitCode {
 
 fn dispatch(arguments: Arguments) -> Result<ExitCode> {
     match arguments.command {
+        // The environment chooses the build, so that the choice reaches every process of the task.
+        Task::Package(_) | Task::Bench(_) if cargo_profile() != "dist" => {
+            let mut again = Command::new(std::env::current_exe()?);
+            Err(again
+                .args(std::env::args_os().skip(1))
+                .env(DIST_VARIABLE, "1")
+                .exec())
+            .context("restart xtask")
+        }
         Task::Up(options) => cluster::up(&options).map(|()| ExitCode::SUCCESS),
         Task::Down { dir } => cluster::down(&dir).map(|()| ExitCode::SUCCESS),
         Task::Test(options) => verify::test(&options),

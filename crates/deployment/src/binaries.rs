@@ -24,11 +24,24 @@ pub fn is_profile_guided() -> bool {
     std::env::var_os("PG_QUORUM_PGO").is_some_and(|value| value == "1")
 }
 
+/// The environment variable whose value 1 chooses the fully optimized build, which packages and benchmarks always use.
+#[doc(hidden)]
+pub const DIST_VARIABLE: &str = "PG_QUORUM_DIST";
+
+/// Returns cargo's profile for the programs and the extension.
+#[doc(hidden)]
+pub fn cargo_profile() -> &'static str {
+    match std::env::var_os(DIST_VARIABLE) {
+        Some(value) if value == "1" => "dist",
+        _ => "release",
+    }
+}
+
 fn build_directory() -> PathBuf {
     target_directory().join(if is_profile_guided() {
         "profile-guided"
     } else {
-        "release"
+        cargo_profile()
     })
 }
 

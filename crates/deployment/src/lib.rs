@@ -33,12 +33,15 @@ mod settings;
 mod supervisor;
 
 pub use account::Account;
-pub use binaries::{Binaries, is_profile_guided, target_directory, workspace_root};
+pub use binaries::{
+    Binaries, DIST_VARIABLE, cargo_profile, is_profile_guided, target_directory, workspace_root,
+};
 pub use certificates::Certificates;
 pub use command::{capture, run};
 pub use daemon::Daemon;
 pub use installation::{
-    CACHE_DIRECTORY, debian_release, distribution_major, installation_root, is_in_debian,
+    CACHE_DIRECTORY, debian_release, distribution_major, installation_root, is_debian, is_in_debian,
+    offered_major,
 };
 pub use layout::{DeploymentLayout, NODE_NAMES};
 pub use node::{NodeFlags, NodeProcess, six_nodes, start_embedded, tail};

@@ -126,7 +126,10 @@ fn test_program(binaries: &Binaries, name: &str) -> Result<PathBuf> {
 
 /// Extracts the package's version from text such as `PostgreSQL 15.18 (Debian 15.18-0+deb12u1)`.
 fn package_version(pg_config_says: &str) -> Option<&str> {
-    match pg_config_says.split_once("(Debian ") {
+    match ["(Debian ", "(Ubuntu "]
+        .iter()
+        .find_map(|vendor| pg_config_says.split_once(vendor))
+    {
         Some((_, rest)) => rest.split_once(')').map(|(version, _)| version),
         None => pg_config_says.split(' ').nth(1),
     }
@@ -140,6 +143,8 @@ mod tests {
     fn the_package_version_stands_in_parentheses() {
         let version = package_version("PostgreSQL 15.18 (Debian 15.18-0+deb12u1)");
         assert_eq!(version, Some("15.18-0+deb12u1"));
+        let version = package_version("PostgreSQL 16.9 (Ubuntu 16.9-0ubuntu0.24.04.1)");
+        assert_eq!(version, Some("16.9-0ubuntu0.24.04.1"));
         assert_eq!(package_version("PostgreSQL 15.18"), Some("15.18"));
     }
 }

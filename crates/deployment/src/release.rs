@@ -15,14 +15,36 @@ pub struct Release {
 impl Release {
     /// It has neither replicas nor an archive, and its server must be stopped for an upgrade.
     pub const FIRST: Release = Release { commit: "78f68d1" };
-    /// All releases, oldest first.
+    /// Both releases of 0.1.0, oldest first.
     pub const ALL: [Release; 2] = [Release::FIRST, Release { commit: "aa0334b" }];
+    /// Version 0.2.0.
+    #[doc(hidden)]
+    pub const LATEST: Release = Release { commit: "5d0826cd" };
+    /// All releases, oldest first.
+    #[doc(hidden)]
+    pub const RECORDED: &[Release] = &[Release::ALL[0], Release::ALL[1], Release::LATEST];
     /// The major version of PostgreSQL that all of them support.
     pub const MAJOR: PgMajor = PgMajor::V15;
 
     /// Returns the directory with the release's programs, and with a copy of PostgreSQL that has its extension.
     pub fn installation(self) -> PathBuf {
         Path::new(CACHE_DIRECTORY).join(format!("release-{}", self.commit))
+    }
+
+    /// Whether the release has managed databases, shares and followers.
+    #[doc(hidden)]
+    pub fn has_databases(self) -> bool {
+        !Release::ALL.contains(&self)
+    }
+
+    /// Returns the names of its programs.
+    #[doc(hidden)]
+    pub fn programs(self) -> &'static [&'static str] {
+        if self.has_databases() {
+            &Binaries::PROGRAMS
+        } else {
+            &Binaries::STORAGE_PROGRAMS
+        }
     }
 
     /// Locates the release's programs, whether or not they exist.

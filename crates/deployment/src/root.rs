@@ -1,29 +1,36 @@
 //! Commands that need root privileges.
 
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
+use std::sync::Once;
+use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result};
 
-/// Returns the command as it is for root, and with `sudo` for all other users.
+use crate::capture;
+
+/// How often to renew sudo's record of the password, which would expire during a long build.
+const RENEWAL_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Returns the command as it is for root, and with `sudo` for all other users. If sudo needs a password, it asks once, on the
+/// terminal.
 ///
 /// # Errors
-/// If the caller is not root and cannot use `sudo` without a password.
+/// If the caller is not root and cannot use `sudo`.
 pub fn as_root(program: &str) -> Result<Command> {
+    static RENEWAL: Once = Once::new();
     if rustix::process::getuid().is_root() {
         return Ok(Command::new(program));
     }
-    let asks_nothing = Path::new("/usr/bin/sudo").exists()
-        && Command::new("sudo")
-            .args(["-n", "true"])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .status()
-            .is_ok_and(|status| status.success());
-    if !asks_nothing {
-        bail!("{program} needs root privileges: run as root, or allow sudo without a password");
-    }
+    capture(Command::new("sudo").arg("true"))
+        .context("this step needs root privileges: run it as root, or as a user with sudo")?;
+    RENEWAL.call_once(|| {
+        std::thread::spawn(|| {
+            while capture(Command::new("sudo").args(["-n", "--validate"])).is_ok() {
+                std::thread::sleep(RENEWAL_INTERVAL);
+            }
+        });
+    });
     let mut command = Command::new("sudo");
-    command.args(["-n", program]);
+    command.arg(program);
     Ok(command)
 }

@@ -41,7 +41,7 @@ pub unsafe fn close_all() -> io::Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
+mod needs_io_uring {
     use super::*;
 
     #[test]
@@ -50,12 +50,7 @@ mod tests {
         let mut parameters = [0_u64; 15];
         // SAFETY: `io_uring_params` has 120 bytes.
         let ring = unsafe { libc::syscall(libc::SYS_io_uring_setup, 4, parameters.as_mut_ptr()) };
-        if ring < 0 {
-            return eprintln!(
-                "skipped, because io_uring is not available: {}",
-                io::Error::last_os_error()
-            );
-        }
+        assert!(ring >= 0, "io_uring_setup: {}", io::Error::last_os_error());
         let ring = i32::try_from(ring).unwrap();
         // SAFETY: a new mapping, which is never read.
         unsafe {

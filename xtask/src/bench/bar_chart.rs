@@ -1,4 +1,4 @@
-//! Draws the plot of docs/performance.md from a recorded run: TPC-B on the disk, by number of clients.
+//! Draws the plot of docs/reference/performance.md from a recorded run: TPC-B on the disk, by number of clients.
 
 use std::path::Path;
 

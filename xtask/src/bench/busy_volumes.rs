@@ -18,7 +18,7 @@ struct Peaks {
 }
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let output = cargo(&["test", "--release", "--workspace", "--test=limits", "--"])
+    let output = cargo(&["test", "--release", "--workspace", "--test=storage", "--"])
         .args(["--nocapture", "fifty_volumes_stay_within_the_memory_budget"])
         .env("PG_QUORUM_TEST_FULL", if bench.options.quick { "0" } else { "1" })
         .stderr(Stdio::inherit())

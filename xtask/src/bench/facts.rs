@@ -46,7 +46,7 @@ pub fn report(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             if is_profile_guided() {
                 "profile-guided"
             } else {
-                "release"
+                deployment::cargo_profile()
             }
             .to_owned(),
         ),

@@ -72,7 +72,7 @@ use crate::report;
 
 #[derive(Args, Clone)]
 pub struct BenchOptions {
-    /// Run these benchmarks [default: the comparison with peers, from ddl to steady]. See docs/benchmarking.md.
+    /// Run these benchmarks [default: the comparison with peers, from ddl to steady]. See docs/internals/benchmarking.md.
     #[arg(value_parser = [&BENCHMARKS.map(|(name, _)| name)[..], &GROUPS].concat())]
     names: Vec<String>,
     /// Make the runs shorter and the tables smaller, and by default run only commit, commit-tmpfs and where.

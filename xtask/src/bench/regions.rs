@@ -22,7 +22,7 @@ struct Measurements {
 }
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let output = cargo(&["test", "--release", "--workspace", "--test=regions", "--"])
+    let output = cargo(&["test", "--release", "--workspace", "--test=replication", "--"])
         .args(["--nocapture", "--ignored", "measure_two_regions"])
         .env("PG_QUORUM_TEST_FULL", if bench.options.quick { "0" } else { "1" })
         .env(Binaries::MAJOR_VARIABLE, bench.binaries.major.to_string())

@@ -38,7 +38,7 @@ pub fn set(directory: &Path, wanted: &str, nodes: &[NodeProcess], account: &Acco
 fn prepare_folder(path: &str, account: &Account) -> Result<String> {
     let path = std::path::absolute(path)?;
     if !path.exists() || path.read_dir()?.next().is_none() {
-        account.create_dir(&path)?;
+        super::directory::create(&path, account)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o700))?;
     }
     let is_writable = account.command("test").arg("-w").arg(&path).status()?.success();

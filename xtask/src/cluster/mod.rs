@@ -1,6 +1,7 @@
 //! A deployment for manual use: six nodes, a server, a supervisor and a gateway in one directory, and optionally a second region.
 
 mod archive;
+mod directory;
 mod down;
 mod nodes;
 mod record;

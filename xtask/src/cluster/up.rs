@@ -199,7 +199,7 @@ fn start_second_region(
 /// Creates the directory, or opens an existing one with the ports that it was created with.
 fn open_directory(options: &UpOptions, account: &Account) -> Result<(PathBuf, Record)> {
     refuse_other_content(&options.dir)?;
-    account.create_dir(&options.dir)?;
+    super::directory::create(&options.dir, account)?;
     let directory = options.dir.canonicalize()?;
     if !account.can_enter(&directory) {
         bail!(

@@ -164,7 +164,7 @@ fn new_seeds() -> Result<ExitCode> {
             "--package",
             "pg-quorum-tests",
             "--test",
-            "redo",
+            "oracle",
             "new_seeds_for_the_fuzzers",
             "--",
             "--ignored",

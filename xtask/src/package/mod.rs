@@ -14,7 +14,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use clap::Args;
 use deployment::{
-    Binaries, PostgresSource, capture, is_in_debian, package_directory, target_directory, workspace_root,
+    Binaries, PostgresSource, capture, cargo_profile, is_in_debian, package_directory, run, target_directory,
+    workspace_root,
 };
 use types::PgMajor;
 
@@ -64,27 +65,29 @@ pub fn package(options: &PackageOptions) -> Result<()> {
     Ok(())
 }
 
-/// Prepares the suite `packages`: packages of the tests' build, and bare systems to install them into.
+/// Prepares the suite `packages`: the packages, and bare systems to install them into.
 ///
 /// # Errors
 /// The machine cannot be set up, or the build fails.
 pub fn prepare_test() -> Result<()> {
     setup::install_tools(&["help2man", "lintian", "mmdebstrap"])?;
-    for major in PgMajor::ALL {
-        setup::prepare_postgres(major)?;
-    }
-    assemble(&PgMajor::ALL, false)?;
+    let majors = PgMajor::ALL.map(|major| major.to_string()).join(",");
+    run(&mut setup::cargo(&["xtask", "package", "--postgres", &majors]))?;
     bare_root::bootstrap(&[PgMajor::V15, PgMajor::V17])
 }
 
-/// Prepares the suite `images`: images of the tests' build.
+/// Prepares the suite `images`.
 ///
 /// # Errors
 /// The machine cannot be set up, or the build fails.
 pub fn prepare_images_test(major: PgMajor) -> Result<()> {
-    setup::prepare_postgres(major)?;
-    assemble(&[major], true)?;
-    images::build(&[major], None).map(drop)
+    run(&mut setup::cargo(&[
+        "xtask",
+        "package",
+        "--images",
+        "--postgres",
+        &major.to_string(),
+    ]))
 }
 
 /// Prepares the suite `kubelet`: a guest, and the images for it.
@@ -150,9 +153,9 @@ fn gateway(binaries: &Binaries, scratch: &Path) -> Result<PathBuf> {
 }
 
 fn operator(scratch: &Path) -> Result<PathBuf> {
-    setup::build_operator()?;
+    setup::build_operator(cargo_profile())?;
     let binaries = Binaries {
-        ours: target_directory().join("operator"),
+        ours: target_directory().join(cargo_profile()),
         ..Binaries::locate()
     };
     let mut draft = Draft::new(scratch, "pg-quorum-operator", "operator")?;

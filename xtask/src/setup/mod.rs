@@ -2,6 +2,7 @@
 //! source package.
 
 mod build;
+mod cargo_tools;
 mod conda;
 mod extension;
 mod extension_packages;
@@ -27,19 +28,21 @@ use anyhow::Result;
 use deployment::{Binaries, distribution_major, is_in_debian};
 use types::PgMajor;
 
-pub use build::{build, build_driver, cargo};
+pub use build::{build, build_driver, cargo, in_workspace, workspace_features};
+pub use cargo_tools::{install_nextest, install_semver_checks};
+pub use conda::has_conda;
 pub use extension::{install_extension, sql_files};
 pub use extension_packages::install_extension_packages;
 pub use guest::prepare_guest;
-pub use kubernetes::{build_operator, cargo_for_operator, check_chart, install_kubernetes};
+pub use kubernetes::{OPERATOR, build_operator, check_chart, install_kubernetes};
 pub use packages::{install_django, install_packages, install_tools};
 pub use postgres_source::prepare_postgres_source;
-pub use release::install_release;
+pub use release::{extract_source, install_release};
 pub use repository::source_entries;
 pub use seaweedfs::install_seaweedfs;
 pub use single_programs::{install_pgbouncer, install_promtool};
 pub use source_build::install_source_build;
-pub use web::{check_web, install_console_tools};
+pub use web::{check_web, install_console_tools, install_drivers};
 
 /// Installs the system packages and a stock server of this version, as far as they are missing.
 ///
@@ -47,10 +50,11 @@ pub use web::{check_web, install_console_tools};
 /// No permission to install, or the repositories cannot be reached.
 pub fn install_postgres(major: PgMajor) -> Result<Binaries> {
     install_packages()?;
-    if !is_in_debian(major) {
-        upstream::install(major)?;
-    } else if major != distribution_major() {
-        unpacked::install(major)?;
+    if major != distribution_major() {
+        match is_in_debian(major) {
+            true => unpacked::install(major)?,
+            false => upstream::install(major)?,
+        }
     }
     Ok(Binaries::of(major))
 }
@@ -60,7 +64,8 @@ pub fn install_postgres(major: PgMajor) -> Result<Binaries> {
 /// # Errors
 /// As for [`install_postgres`].
 pub fn prepare_workspace() -> Result<()> {
-    install_postgres(build::DEFAULT_FEATURE).map(drop)
+    install_packages()?;
+    install_postgres(build::workspace_major()).map(drop)
 }
 
 /// Prepares this version for tests and benchmarks: installs the server, builds the programs and the extension, and

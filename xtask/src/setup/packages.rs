@@ -9,19 +9,20 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail};
-use deployment::{as_root, capture, distribution_major, run};
+use deployment::{as_root, capture, distribution_major, offered_major, run};
 
 use crate::report;
 
 /// The build's other packages. Bindings are generated from PostgreSQL's headers with libclang, and the server's source
 /// package, which has its regression tests, is unpacked with `dpkg-source`. Tests make network partitions with `ip`,
 /// and disks that fail with `mkfs.ext4` and `mount`. They run below `tini`, unpack fixtures with `xz`, and make
-/// certificates with `openssl`.
-const BUILD_PACKAGES: [&str; 11] = [
+/// certificates with `openssl`. `git` has the earlier releases.
+const BUILD_PACKAGES: [&str; 12] = [
     "build-essential",
     "clang",
     "dpkg-dev",
     "e2fsprogs",
+    "git",
     "iproute2",
     "libclang-dev",
     "mount",
@@ -61,9 +62,16 @@ pub fn install_packages() -> Result<()> {
         return Ok(());
     }
     if !Path::new("/usr/bin/dpkg-query").exists() {
-        bail!("this is not a Debian system: cargo xtask needs Debian 12 or 13, which may be a container");
+        bail!(
+            "this system has no dpkg: cargo xtask needs Debian 12 or 13, or a derivative, which may be a container"
+        );
     }
     install_tools(&BUILD_PACKAGES)?;
+    if offered_major().is_err() {
+        // A new machine may lack apt's lists.
+        apt_get(&["update", "-q"])?;
+        offered_major()?;
+    }
     let wanted = wanted_version()?;
     if wanted.is_none()
         || postgres_packages()

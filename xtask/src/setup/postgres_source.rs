@@ -9,7 +9,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use deployment::{Binaries, PostgresSource, capture, debian_release, distribution_major, is_in_debian};
+use deployment::{
+    Binaries, PostgresSource, capture, debian_release, distribution_major, is_debian, is_in_debian,
+};
 use types::PgMajor;
 
 use super::packages::listed_versions;
@@ -62,7 +64,7 @@ pub fn prepare_postgres_source(binaries: &Binaries) -> Result<PostgresSource> {
 
 /// Unpacks the tree, and adds its `psql` if it is of another minor release. Returns its version.
 fn fetch(major: PgMajor, source: &PostgresSource, scratch: &Path) -> Result<String> {
-    if !is_in_debian(major) {
+    if !is_in_debian(major) && major != distribution_major() {
         let version = upstream::fetch_source(source, scratch)?;
         if !is_same_release(&version, source) {
             std::os::unix::fs::symlink(upstream::psql(major, &version)?, source.libraries().join("psql"))?;
@@ -90,7 +92,12 @@ pub(super) fn download(major: PgMajor, installed: &str, directory: &Path) -> Res
     let package = format!("postgresql-{major}");
     let mut failures = Vec::new();
     // sid keeps only one version, and testing usually has the one before.
-    for release in [debian_release(major), "testing"] {
+    let releases = if is_debian() {
+        vec![debian_release(major), "testing"]
+    } else {
+        vec![Repository::OWN]
+    };
+    for release in releases {
         let repository = Repository::open(release)?;
         let mut versions = listed_versions(repository.apt("apt-cache"), &package)?;
         versions.dedup();

@@ -47,7 +47,11 @@ pub fn install_release(release: Release, server: &Binaries) -> Result<()> {
     install(release, source.path(), &target.join("release"))
 }
 
-fn extract_source(release: Release, directory: &Path) -> Result<()> {
+/// Writes the files of a release into an empty directory.
+///
+/// # Errors
+/// The repository lacks the commit.
+pub fn extract_source(release: Release, directory: &Path) -> Result<()> {
     let archive = directory.join("source.tar");
     let mut git = Command::new("git");
     git.current_dir(workspace_root())
@@ -88,7 +92,7 @@ fn install(release: Release, source: &Path, built: &Path) -> Result<()> {
         .arg(built.join("libpg_quorum.so"))
         .arg(new.join(&lib).join("lib/pg_quorum.so")))?;
     run(as_root("install")?
-        .args(Binaries::STORAGE_PROGRAMS.map(|name| built.join(name)))
+        .args(release.programs().iter().map(|name| built.join(name)))
         .arg(&new))?;
     // The rename comes last, so that an interruption leaves no incomplete installation.
     run(as_root("mv")?.arg(&new).arg(&root))

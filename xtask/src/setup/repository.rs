@@ -3,12 +3,13 @@
 //! apt runs with lists of its own below `target/apt`, so the machine's configuration does not change. It verifies the
 //! signatures with Debian's keys, as always.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use deployment::{capture, target_directory};
+use deployment::{capture, distribution_major, target_directory};
 
 use super::packages::apt_get;
 
@@ -20,6 +21,9 @@ pub struct Repository {
 }
 
 impl Repository {
+    /// In place of a release of Debian, the repositories from which this machine gets its PostgreSQL.
+    pub const OWN: &str = "own";
+
     /// Whether this workspace has asked for the lists of the release before.
     pub fn was_opened(release: &str) -> bool {
         directory(release).exists()
@@ -139,11 +143,20 @@ APT::Sandbox::User "root";
 /// # Errors
 /// The machine uses no mirror of Debian.
 pub fn source_entries(kind: &str, release: &str) -> Result<Vec<String>> {
+    if release == Repository::OWN {
+        let server = format!("postgresql-{}", distribution_major());
+        return Ok(entries_of(
+            kind,
+            &capture(Command::new("apt-cache").args(["madison", &server]))?,
+        ));
+    }
     if mirror("Debian")?.is_none() {
         // apt knows the labels only from its lists, which a new machine may lack.
         apt_get(&["update", "-q"])?;
     }
-    let main = mirror("Debian")?.context("apt's configuration names no mirror of Debian")?;
+    let main = mirror("Debian")?.with_context(|| {
+        format!("cannot get packages of Debian {release}: apt's configuration names no mirror of Debian")
+    })?;
     let entry = |mirror: &str, suite: &str| format!("{kind} [signed-by={KEYRING}] {mirror} {suite} main");
     let mut entries = vec![entry(&main, release)];
     if !["sid", "testing"].contains(&release)
@@ -154,10 +167,34 @@ pub fn source_entries(kind: &str, release: &str) -> Result<Vec<String>> {
     Ok(entries)
 }
 
+/// Returns a line for each repository in the output of `apt-cache madison`.
+fn entries_of(kind: &str, madison: &str) -> Vec<String> {
+    let entry = |line: &str| {
+        let mut words = line.split('|').nth(2)?.split_whitespace();
+        let (address, (suite, component)) = (words.next()?, words.next()?.rsplit_once('/')?);
+        Some(format!("{kind} {address} {suite} {component}"))
+    };
+    Vec::from_iter(BTreeSet::from_iter(madison.lines().filter_map(entry)))
+}
+
 /// Returns the address of the machine's first repository with this label.
 fn mirror(label: &str) -> Result<Option<String>> {
     let filter = format!("Label: {label}");
     let addresses =
         capture(Command::new("apt-get").args(["indextargets", "--format", "$(REPO_URI)", &filter]))?;
     Ok(addresses.lines().next().map(str::to_owned))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_derivative_gets_the_source_from_the_repository_of_its_server() {
+        let madison = "postgresql-16 | 16.9-0ubuntu0.24.04.1 | http://ubuntu.invalid noble-updates/main amd64 Packages\n";
+        assert_eq!(
+            entries_of("deb-src", madison),
+            ["deb-src http://ubuntu.invalid noble-updates main"]
+        );
+    }
 }

@@ -4,24 +4,16 @@ use anyhow::Result;
 use deployment::{SEAWEEDFS_VERSION, seaweedfs, seaweedfs_directory};
 
 use super::conda;
-use crate::report;
 
-/// Installs it if it is missing. Without a client for conda-forge, this only reports that S3 will not be tested.
+/// Installs it if it is missing. Without a client for conda-forge, this does nothing, and the tests of S3 are skipped.
 ///
 /// # Errors
 /// The installation fails.
 pub fn install_seaweedfs() -> Result<()> {
-    if seaweedfs().is_some() {
+    if seaweedfs().is_some() || !conda::has_conda() {
         return Ok(());
     }
-    let Some(client) = conda::client() else {
-        report::detail(
-            "S3 is not tested: install micromamba, or set PG_QUORUM_TEST_WEED to SeaweedFS's program",
-        );
-        return Ok(());
-    };
-    report::step(&format!("Installing SeaweedFS {SEAWEEDFS_VERSION} ({client})"));
-    conda::create(
+    conda::install(
         &seaweedfs_directory(),
         &[&format!("seaweedfs=={SEAWEEDFS_VERSION}")],
     )

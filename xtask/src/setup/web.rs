@@ -1,4 +1,4 @@
-//! The tools from npm and PyPI: linters for the check `web`, and a browser and schemathesis for the suite `console`.
+//! The tools from npm and PyPI: linters for the check `web`, a browser and schemathesis for the suite `console`, and drivers.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,6 +12,12 @@ use crate::report;
 
 const RUFF_VERSION: &str = "0.17.8";
 const SCHEMATHESIS_VERSION: &str = "4.32.5";
+const DRIVER_PACKAGES: [&str; 4] = [
+    "default-jdk-headless",
+    "libpostgresql-jdbc-java",
+    "python3-asyncpg",
+    "python3-psycopg",
+];
 const RUFF_ARGUMENTS: [&str; 4] = ["--quiet", "--no-cache", "--line-length=110", "tests"];
 
 /// Checks the console's format, types and bundle, and lints all TypeScript, JavaScript and Python.
@@ -39,6 +45,21 @@ pub fn install_console_tools() -> Result<()> {
     install_node_packages()?;
     install_program("chromium", "chromium")?;
     install_python_tool("schemathesis", SCHEMATHESIS_VERSION).map(drop)
+}
+
+/// Installs the drivers of other languages, for the suite `drivers`.
+///
+/// # Errors
+/// An installation fails.
+pub fn install_drivers() -> Result<()> {
+    install_program("npm", "npm")?;
+    install_tools(&DRIVER_PACKAGES)?;
+    capture(
+        npm()
+            .args(["ci", "--prefer-offline"])
+            .current_dir(workspace_root().join("tests/drivers")),
+    )
+    .map(drop)
 }
 
 /// Installs Debian's package, unless the machine has the program from any source.

@@ -1,4 +1,4 @@
-//! The parameters and access rules that a volume keeps for its servers. docs/settings.md has the rules as users see them.
+//! The parameters and access rules that a volume keeps for its servers. docs/databases/settings.md has the rules as users see them.
 //!
 //! * `value`: the value in the volume, and how a writer's changes are merged into it
 //! * `local_names`: the parameters that stay with their server

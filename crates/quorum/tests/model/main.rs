@@ -1,5 +1,5 @@
 //! A model of the protocol with changes of membership, checked with `stateright`. It restates the rules, and does not run
-//! the product's state machines. docs/verification.md says what it covers.
+//! the product's state machines. docs/internals/verification.md says what it covers.
 
 mod bounds;
 mod mutations;

@@ -6,7 +6,7 @@ use crate::segment::SegmentStep;
 use crate::state::{Epoch, Life, Membership, State};
 use crate::writer::WriterStep;
 
-/// A rule that a mutation removes. docs/verification.md states each one.
+/// A rule that a mutation removes. docs/internals/verification.md states each one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     PromiseOnlyUpwards,

@@ -1,4 +1,4 @@
-//! A deterministic simulation of the whole protocol. docs/verification.md says what it covers.
+//! A deterministic simulation of the whole protocol. docs/internals/verification.md says what it covers.
 //!
 //! The decisions are the product's: `SegmentMachine`, `Takeover`, `Watermarks`, `Planner`. Disks, clocks, the network and
 //! the code that drives them are simulated, and a seed determines everything. `PG_QUORUM_TEST_TRACE=1` prints each event.

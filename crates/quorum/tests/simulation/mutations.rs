@@ -7,7 +7,7 @@ use crate::world::World;
 
 const MAX_SEEDS: u64 = 1000;
 
-/// A rule that a mutation removes. docs/verification.md states each one.
+/// A rule that a mutation removes. docs/internals/verification.md states each one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     PromiseIsPersisted,

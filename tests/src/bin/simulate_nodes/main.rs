@@ -1,5 +1,5 @@
 //! One run of whole storage nodes and of the client library on simulated machines. The suite `sim` starts it for each seed, and
-//! docs/verification.md says what it covers.
+//! docs/internals/verification.md says what it covers.
 //!
 //! * `kernel`: threads, clocks, network and disks that a seed determines
 //! * `world`: the course of a run, `faults`: what strikes in it, and `shares`: its splits

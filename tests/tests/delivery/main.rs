@@ -1,0 +1,8 @@
+//! The product as it is released: its interface, its manual, packages, images and upgrades.
+
+mod images;
+mod interface;
+mod manual;
+mod packages;
+mod releases;
+mod upgrade;

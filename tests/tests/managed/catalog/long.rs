@@ -1,0 +1,167 @@
+//! Tests that wait for lifetimes, timeouts or the archive.
+
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use api::{Access, CopyState, State};
+use deployment::capture;
+use pg_quorum_tests::service::{Options, Service, TIMEOUT, connect, flags};
+use pg_quorum_tests::{sql, wait_for};
+use serde_json::Value;
+
+use crate::catalog::support::{
+    closing_soon, create_sleeper, failed_checks, names, now, rows, segments, storage, wait_until_closed,
+};
+
+/// Commits the row 2, and waits until all nodes have turned it into pages.
+fn write_pages(service: &Service, shop: &Access) {
+    service.psql(&shop.uri, "INSERT INTO t VALUES (2)");
+    let end = service
+        .psql(&shop.uri, "SELECT pg_current_wal_flush_lsn() - '0/0'")
+        .parse()
+        .ok();
+    let mut status = service.quorumctl_for(shop.volume);
+    status.args(["--json", "node", "status"]);
+    wait_for("new pages", TIMEOUT, || {
+        let nodes: Vec<Value> =
+            serde_json::from_str(&capture(&mut status).expect("the status")).expect("JSON");
+        nodes.iter().all(|node| node["applied_lsn"].as_u64() >= end)
+    });
+}
+
+#[test]
+fn a_time_that_the_nodes_no_longer_keep_is_restored_from_the_archive() {
+    restore_from_archive(false);
+}
+
+#[test]
+fn a_restore_needs_no_tls() {
+    restore_from_archive(true);
+}
+
+fn restore_from_archive(plain: bool) {
+    let options = Options {
+        plain,
+        archive: true,
+        ..closing_soon(&["--database-backtrack-seconds=0", "--archive-delay=1"])
+    };
+    let service = Service::start_with("catalog-archive", options);
+    let shop = create_sleeper(&service, "shop");
+    wait_until_closed(&service, "shop");
+    assert_eq!(failed_checks(&service), [""; 0]);
+    let asleep = now();
+    write_pages(&service, &shop);
+    capture(
+        service
+            .quorumctl_for(shop.volume)
+            .args(["volume", "clone", "--time", &asleep]),
+    )
+    .expect_err("no clone");
+    let message = service.refused(&["branch", "shop", "then", "--time", "2001-01-01 00:00+00"]);
+    assert!(
+        message.contains("cannot go back") && message.contains("earliest possible"),
+        "{message}"
+    );
+    assert_eq!(segments(&service), [1; 6]);
+    let branch = service.database(&["branch", "shop", "then", "--time", &asleep]);
+    assert_eq!([rows(&service, &branch), rows(&service, &shop)], ["{1}", "{1,2}"]);
+}
+
+#[test]
+fn nodes_keep_the_last_hour_of_a_database_without_an_archive_or_tls() {
+    let service = Service::start_with(
+        "catalog-backtrack",
+        Options {
+            plain: true,
+            ..closing_soon(&[])
+        },
+    );
+    let (shop, asleep) = (create_sleeper(&service, "shop"), now());
+    write_pages(&service, &shop);
+    wait_until_closed(&service, "shop");
+    let branch = service.database(&["branch", "shop", "then", "--time", &asleep]);
+    assert_eq!(rows(&service, &branch), "{1}");
+}
+
+#[test]
+fn a_sleep_and_a_session_outlast_their_tokens_and_certificates() {
+    const LIFETIME: Duration = Duration::from_secs(20);
+    let supervisor_flags = vec![format!("--token-lifetime={}s", LIFETIME.as_secs())];
+    let service = Service::start_with(
+        "catalog-tokens",
+        Options {
+            supervisor_flags,
+            ..Options::default()
+        },
+    );
+    let sleeper = create_sleeper(&service, "sleeper");
+    let busy: Access = service.database(&["branch", "sleeper", "busy"]);
+    let (mut session, began) = (connect(&busy.uri), Instant::now());
+    wait_for("the first credentials to expire", TIMEOUT, || {
+        let have_expired = began.elapsed() > LIFETIME;
+        sql::execute(&mut session, "UPDATE t SET n = 2");
+        have_expired
+    });
+    assert_eq!(failed_checks(&service), ["archive"; 2]);
+    assert_eq!([rows(&service, &sleeper), rows(&service, &busy)], ["{1}", "{2}"]);
+}
+
+#[test]
+fn a_spare_replaces_a_sleepers_silent_node_and_a_deletion_is_finished_when_it_returns() {
+    let options = Options {
+        spare_nodes: 1,
+        supervisor_flags: flags(&["--replace-after=5s"]),
+        ..closing_soon(&[])
+    };
+    let mut service = Service::start_with("catalog-spare", options);
+    let shop = create_sleeper(&service, "shop");
+    let name = storage(&service, "shop").copies.remove(0).node;
+    let lost = service
+        .cluster
+        .nodes
+        .iter()
+        .position(|node| node.name == name)
+        .expect("a member");
+    service.cluster.kill_node(lost);
+    wait_for("a silent copy", TIMEOUT, || {
+        storage(&service, "shop")
+            .copies
+            .iter()
+            .any(|copy| copy.state == CopyState::Unreachable)
+    });
+    wait_until_closed(&service, "shop");
+    assert_eq!(service.show("shop").state, State::Sleeping);
+    assert_eq!(rows(&service, &shop), "{1}");
+
+    service.run(&["delete", "shop", "--yes"]);
+    service.kill_supervisor();
+    service.cluster.start_node(lost);
+    assert_eq!(segments(&service)[lost], 1);
+    service.start_supervisor();
+    wait_for("no segment", TIMEOUT, || segments(&service) == [0; 7]);
+    assert_eq!(names(&service), Ok(Vec::new()));
+}
+
+#[test]
+fn a_creation_that_is_killed_before_its_record_is_saved_can_be_repeated() {
+    let service = Service::start("catalog-killed");
+    for (count, arguments) in [(1, &["create", "shop"][..]), (2, &["branch", "shop", "staging"])] {
+        let mut first = service
+            .quorumctl()
+            .arg("database")
+            .args(arguments)
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("run quorumctl");
+        while !segments(&service).contains(&count) {
+            assert_eq!(first.try_wait().expect("its status"), None);
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        service.kill_supervisor();
+        service.start_supervisor();
+        first.wait().expect("its end");
+        let access: Access = service.database(arguments);
+        assert_eq!(service.psql(&access.uri, "SELECT 1"), "1");
+    }
+    assert_eq!(names(&service).unwrap(), ["shop", "staging"]);
+}

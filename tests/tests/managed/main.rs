@@ -1,0 +1,12 @@
+//! Managed databases: the supervisor, the gateway, the API and Kubernetes.
+
+mod admission;
+mod catalog;
+mod computes;
+mod console;
+mod databases;
+mod drivers;
+mod gateway;
+mod http_api;
+mod kubelet;
+mod kubernetes;

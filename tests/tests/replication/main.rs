@@ -1,0 +1,10 @@
+//! Several servers: replicas, failovers, write forwarding and regions.
+
+mod descriptors;
+mod failovers;
+mod forwarding;
+mod recovery;
+mod regions;
+mod replica_faults;
+mod replica_reads;
+mod replicas;

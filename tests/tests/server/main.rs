@@ -1,0 +1,29 @@
+//! One server on its volume: starts, stops, crashes, the page cache, and PostgreSQL's own tests.
+
+mod adoption;
+mod burn;
+mod cache;
+mod corners;
+mod crash;
+mod divergence;
+mod extensions;
+mod harness;
+mod hosts;
+mod load;
+mod machine;
+mod majors;
+mod many_starts;
+mod ownership;
+mod reads;
+mod refusals;
+mod regress;
+mod settings;
+mod shutdown;
+mod slots;
+mod source_build;
+mod transaction_state;
+mod versions;
+mod wal;
+mod warm;
+mod warming;
+mod way_back;

@@ -1,6 +1,0 @@
-//! Upgrades from the builds of earlier releases, with the steps of docs/releases.md.
-
-mod record;
-mod rolling;
-mod stopped;
-mod transaction_state;

@@ -1,0 +1,57 @@
+//! Installs and builds what a system suite needs.
+
+use anyhow::Result;
+use deployment::{Binaries, Release};
+use types::PgMajor;
+
+use super::length::Length;
+use crate::{package, setup};
+
+/// Suites that need neither `quorumd` nor the extension.
+const SELF_CONTAINED: [&str; 2] = ["redo", "sim"];
+/// Suites that run PostgreSQL's own regression tests.
+const NEED_POSTGRES_SOURCE: [&str; 6] = [
+    "extensions",
+    "forwarding",
+    "gateway",
+    "recovery",
+    "redo",
+    "regress",
+];
+
+pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
+    if !SELF_CONTAINED.contains(&suite) {
+        setup::prepare_postgres(major)?;
+    }
+    if NEED_POSTGRES_SOURCE.contains(&suite) {
+        setup::prepare_postgres_source(&setup::install_postgres(major)?)?;
+    }
+    match suite {
+        "archive" => setup::install_seaweedfs(),
+        "console" => setup::install_console_tools(),
+        "doctor" => setup::install_promtool(),
+        "drivers" => setup::install_drivers(),
+        "extensions" => setup::install_extension_packages(|_| true),
+        "forwarding" if length != Length::Short => setup::install_django(),
+        "images" => package::prepare_images_test(major),
+        "kubelet" => {
+            setup::install_kubernetes()?;
+            package::prepare_kubelet_test(major)
+        }
+        "kubernetes" => {
+            setup::install_kubernetes()?;
+            setup::install_seaweedfs()?;
+            setup::install_promtool()?;
+            setup::build_operator("operator")
+        }
+        "packages" => package::prepare_test(),
+        "source_build" => setup::install_source_build(&Binaries::of(major)),
+        "upgrade" => Release::RECORDED
+            .iter()
+            .try_for_each(|release| setup::install_release(*release, &Binaries::of(major))),
+        "versions" => PgMajor::ALL
+            .into_iter()
+            .try_for_each(|major| setup::prepare_postgres(major).map(drop)),
+        _ => Ok(()),
+    }
+}
