@@ -12,7 +12,7 @@ use crate::releases::fixture::unpack;
 
 #[test]
 fn nodes_and_data_directories_open_whole_and_heal() {
-    for release in Release::ALL {
+    for &release in Release::RECORDED {
         println!("from {}", release.commit);
         let (mut cluster, sample) = unpack(release);
         (0..6).for_each(|node| cluster.start_node(node));
@@ -56,7 +56,7 @@ fn a_migration_waits_for_a_missing_tablespace_unless_it_is_given_up() {
 /// The first release has no archive, so the current build archives its page store.
 #[test]
 fn archives_are_restored_on_empty_nodes() {
-    for release in Release::ALL {
+    for &release in Release::RECORDED {
         let (mut cluster, sample) = unpack(release);
         let archive = cluster.layout.root.join("archive").display().to_string();
         let flags = vec![format!("--archive={archive}"), "--archive-delay=1".to_owned()];
@@ -84,7 +84,7 @@ fn archives_are_restored_on_empty_nodes() {
 
 #[test]
 fn tokens_are_accepted() {
-    for release in Release::ALL {
+    for &release in Release::RECORDED {
         let mut cluster = Cluster::stopped("token", Plan::default());
         for name in ["compute.token", "token.pub"] {
             fs::write(

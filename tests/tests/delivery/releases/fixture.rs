@@ -1,6 +1,7 @@
 //! A release's fixture as a stopped cluster.
 
 use std::fs::{self, File};
+use std::path::Path;
 
 use deployment::{Release, run};
 use pg_quorum_tests::cluster::{Cluster, Plan};
@@ -38,11 +39,16 @@ fn adapt_to_this_machine(cluster: &Cluster, release: Release, volume: &str) {
         let note = fs::read_to_string(&path).unwrap();
         return fs::write(path, boot + note.split_once('\n').unwrap().1).unwrap();
     }
+    adapt_identity(pgdata);
+    let location = pgdata.join(TABLESPACE);
+    let files = pgdata::identity_of(&location.join("PG_15_202209061")).unwrap();
+    fs::write(location.join(format!(".pg_quorum-{volume}")), files).unwrap();
+}
+
+/// Makes an unpacked data directory count as the original.
+pub fn adapt_identity(pgdata: &Path) {
     let path = pgdata.join("pg_quorum/compute.json");
     let mut identity: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     identity["directory"] = pgdata::identity_of(pgdata).unwrap().into();
     fs::write(path, identity.to_string()).unwrap();
-    let location = pgdata.join(TABLESPACE);
-    let files = pgdata::identity_of(&location.join("PG_15_202209061")).unwrap();
-    fs::write(location.join(format!(".pg_quorum-{volume}")), files).unwrap();
 }

@@ -4,3 +4,5 @@ mod earlier;
 mod fixture;
 mod interrupted;
 mod later;
+mod managed;
+pub mod managed_fixture;

@@ -7,6 +7,9 @@ use deployment::{Release, ShutdownMode, capture, six_nodes};
 use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::sample::{self, EXPECTED, FIXTURE, Sample};
 
+use crate::releases::managed_fixture;
+use crate::upgrade::record_managed;
+
 /// The nodes of a fixture first look for each other here. No suite uses these ports.
 const PORT_BASE: u16 = 17590;
 
@@ -14,11 +17,20 @@ const PORT_BASE: u16 = 17590;
 #[test]
 #[ignore = "writes tests/releases; see CONTRIBUTING.md"]
 fn missing_fixtures() {
-    for release in Release::ALL {
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    assert_eq!(
+        host.trim(),
+        "localhost",
+        "volumes record the host's name; see CONTRIBUTING.md"
+    );
+    for &release in Release::RECORDED {
         if !release.fixtures().join(FIXTURE).exists() {
             fs::create_dir_all(release.fixtures()).unwrap();
             record_token(release);
             record_cluster(release);
+        }
+        if release.has_databases() && !release.fixtures().join(managed_fixture::FILES).exists() {
+            record_managed::record(release);
         }
     }
 }
@@ -34,6 +46,7 @@ fn plan(release: Release, plain: bool) -> Plan {
 /// The key that signed the token is not kept.
 fn record_token(release: Release) {
     let cluster = Cluster::stopped("record", plan(release, false));
+    fs::remove_file(cluster.layout.pki().join("compute.token")).unwrap();
     cluster.renew_token(&uuid::Uuid::new_v4().to_string(), "36500d");
     for name in ["compute.token", "token.pub"] {
         fs::copy(cluster.layout.pki().join(name), release.fixtures().join(name)).unwrap();

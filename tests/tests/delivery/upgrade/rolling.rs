@@ -9,6 +9,8 @@ use pg_quorum_tests::members::{membership, wait_until_healed};
 use pg_quorum_tests::scratch::Scratch;
 use pg_quorum_tests::{checks, replica, sql};
 
+use crate::upgrade::releases;
+
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The number of commits to wait for after each step.
 const COMMITS: u64 = 100;
@@ -21,10 +23,7 @@ struct Deployment {
 
 #[test]
 fn a_rolling_upgrade_and_its_way_back_lose_no_commit() {
-    for release in Release::ALL
-        .into_iter()
-        .filter(|release| *release != Release::FIRST)
-    {
+    for release in releases().filter(|release| *release != Release::FIRST) {
         let (old, new) = (release.binaries(), Binaries::locate());
         let archive = Scratch::new(&Account::for_servers().unwrap(), "archive");
         let key = archive.path().join("key");

@@ -8,6 +8,8 @@ use pg_quorum_tests::cluster::{Cluster, Plan};
 use pg_quorum_tests::ledger::Ledger;
 use pg_quorum_tests::sample::{self, Sample};
 
+use crate::upgrade::releases;
+
 fn start(release: Release) -> Cluster {
     println!("from {}", release.commit);
     let binaries = Some(release.binaries());
@@ -28,7 +30,7 @@ fn start_upgraded(cluster: &mut Cluster) {
 
 #[test]
 fn an_upgrade_after_a_clean_stop_keeps_everything() {
-    for release in Release::ALL {
+    for release in releases() {
         let mut cluster = start(release);
         let sample = Sample::write(&cluster);
         cluster.server.stop(ShutdownMode::Fast).unwrap();
@@ -42,7 +44,7 @@ fn an_upgrade_after_a_clean_stop_keeps_everything() {
 
 #[test]
 fn an_upgrade_after_everything_was_killed_under_load_keeps_every_commit() {
-    for release in Release::ALL {
+    for release in releases() {
         let mut cluster = start(release);
         let mut ledger = Ledger::prepare(&cluster.server, 2);
         let load = ledger.start(&cluster.server, 4);
