@@ -48,22 +48,26 @@ impl Build {
             ..Plan::default()
         };
         let mut cluster = Cluster::stopped(name, plan);
-        let copies = self
-            .binaries
-            .copy_to(&cluster.layout.bin(), &cluster.server.account);
-        let binaries = Binaries {
-            postgres: self.copy_postgres(&cluster.layout.root.join("postgres")),
-            ..copies.expect("copy the programs")
-        };
-        let libraries = binaries.pg_config("--pkglibdir").expect("pg_config");
-        assert!(libraries.starts_with(cluster.layout.root.canonicalize().unwrap()));
-        install(&self.library, &libraries.join("pg_quorum.so"));
-        cluster.server.binaries = binaries;
-        let extensions = extension_directory(&cluster);
-        for file in entries(&self.source.join("sql")) {
-            install(&file, &extensions.join(file.file_name().unwrap()));
-        }
+        cluster.install(&self.install_in(&cluster.layout.root));
         cluster
+    }
+
+    /// Installs the extension in a copy of PostgreSQL below `root`.
+    pub fn install_in(&self, root: &Path) -> Binaries {
+        let binaries = Binaries {
+            postgres: self.copy_postgres(&root.join("postgres")),
+            ..self.binaries.clone()
+        };
+        let [libraries, shared] = ["--pkglibdir", "--sharedir"].map(|option| {
+            let directory = binaries.pg_config(option).expect("pg_config");
+            assert!(directory.starts_with(root.canonicalize().unwrap()));
+            directory
+        });
+        install(&self.library, &libraries.join("pg_quorum.so"));
+        for file in entries(&self.source.join("sql")) {
+            install(&file, &shared.join("extension").join(file.file_name().unwrap()));
+        }
+        binaries
     }
 
     /// Returns the copy's `bin`. PostgreSQL finds its files relative to its programs, so all other files can be links.

@@ -3,74 +3,81 @@
 use std::path::Path;
 use std::process::Command;
 
-use deployment::capture;
-
 use super::build::Build;
+use super::exits;
+use super::help::{Entry, Help, invocation};
 use super::listing::Listing;
 
+/// The programs that users run. Only a supervisor or the operator runs `quorum-agent`.
+pub const PROGRAMS: [&str; 4] = ["quorumctl", "quorumd", "quorum-supervisor", "quorum-gateway"];
+
 pub fn list(build: &Build, listing: &mut Listing) {
-    list_command(&build.binaries.quorumctl(), "quorumctl", listing);
-    list_command(&build.binaries.quorumd(), "quorumd", listing);
-    list_command(&build.xtask, "xtask", listing);
+    let programs = PROGRAMS.map(|name| (name, build.binaries.ours.join(name)));
+    for (name, program) in programs.iter().filter(|(_, program)| program.exists()) {
+        // The short help has all possible values on one line.
+        for help in Help::read(program, name, "-h").tree() {
+            list_command(help, listing);
+            let title = format!("{} (unknown flag)", help.command);
+            exits::list(
+                &title,
+                invocation(program, &help.command).arg("--no-such-flag"),
+                listing,
+            );
+        }
+        exits::list(
+            &format!("{name} --version"),
+            invocation(program, name).arg("--version"),
+            listing,
+        );
+    }
+    for help in Help::read(&build.xtask, "xtask", "-h").tree() {
+        list_command(help, listing);
+    }
     list_configuration_keys(&build.binaries.quorumd(), listing);
 }
 
-/// Lists a command, such as `quorumctl volume`, and its subcommands.
-pub fn list_command(program: &Path, command: &str, listing: &mut Listing) {
+fn list_command(help: &Help, listing: &mut Listing) {
+    let command = &help.command;
     listing.add(format!("command {command}"));
-    // The short help has all possible values on one line.
-    let help = capture(Command::new(program).args(command.split(' ').skip(1)).arg("-h")).unwrap();
-    for entry in section(&help, "Options:") {
-        let syntax = entry.split("  ").next().unwrap();
-        let kind = if syntax.contains('<') { "value" } else { "switch" };
-        for flag in syntax.split([' ', ',']).filter(|word| word.starts_with('-')) {
+    for entry in &help.flags {
+        let kind = if entry.syntax.contains('<') {
+            "value"
+        } else {
+            "switch"
+        };
+        let names = [
+            Some(entry.syntax.as_str()),
+            entry.note("alias"),
+            entry.note("aliases"),
+        ];
+        let words = names
+            .into_iter()
+            .flatten()
+            .flat_map(|names| names.split([' ', ',']));
+        for flag in words.filter(|word| word.starts_with('-')) {
             let item = format!("flag {command} {flag}");
             listing.add(format!("{item}: {kind}"));
-            list_values(&item, &entry, listing);
-            if let Some((variable, _)) = note(&entry, "env").and_then(|note| note.split_once('=')) {
-                listing.add(format!("environment {variable}: {flag}"));
+            list_values(&item, entry, listing);
+            if let Some(variable) = entry.note("env") {
+                listing.add(format!("environment {}: {flag}", variable.trim_end_matches('=')));
             }
         }
     }
-    for (position, entry) in (1..).zip(section(&help, "Arguments:")) {
+    for (position, entry) in (1..).zip(&help.arguments) {
         let item = format!("argument {command} {position}");
-        list_values(&item, &entry, listing);
+        list_values(&item, entry, listing);
         listing.add(item);
-    }
-    for entry in section(&help, "Commands:") {
-        let name = entry.split(' ').next().unwrap();
-        if name != "help" {
-            list_command(program, &format!("{command} {name}"), listing);
-        }
     }
 }
 
-fn list_values(item: &str, entry: &str, listing: &mut Listing) {
-    for value in note(entry, "possible values")
+fn list_values(item: &str, entry: &Entry, listing: &mut Listing) {
+    for value in entry
+        .note("possible values")
         .into_iter()
         .flat_map(|values| values.split(", "))
     {
         listing.add(format!("{item} = {value}"));
     }
-}
-
-/// Returns the entries under a heading, each on one line.
-fn section(help: &str, heading: &str) -> Vec<String> {
-    const CONTINUATION: &str = "        ";
-    let lines = help.lines().skip_while(|line| *line != heading).skip(1);
-    let mut entries: Vec<String> = Vec::new();
-    for line in lines.take_while(|line| line.starts_with(' ')) {
-        match entries.last_mut() {
-            Some(entry) if line.starts_with(CONTINUATION) => entry.push_str(line),
-            _ => entries.push(line.trim().to_owned()),
-        }
-    }
-    entries
-}
-
-/// Returns the text of a note such as `[env: TEXT]`.
-fn note<'a>(entry: &'a str, name: &str) -> Option<&'a str> {
-    Some(entry.split_once(&format!("[{name}: "))?.1.split_once(']')?.0)
 }
 
 /// Tries the name of each flag as a key, with a value of each type.

@@ -1,10 +1,19 @@
-//! The JSON of `quorumctl database`, which is also that of the HTTP API, and the flags of supervisor and gateway.
+//! A supervisor and a gateway: `quorumctl database`, the OpenAPI document, and the metrics that need them or TLS.
 
-use deployment::Settings;
-use pg_quorum_tests::service::Service;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 
+use deployment::{Account, Settings};
+use pg_quorum_tests::ports::free_ports;
+use pg_quorum_tests::scratch::Scratch;
+use pg_quorum_tests::service::{Options, Service, TIMEOUT};
+use pg_quorum_tests::wait_for;
+
+use super::build::Build;
 use super::listing::Listing;
-use super::{command_lines, json};
+use super::metrics::http_get;
+use super::survey::Survey;
+use super::{exits, json, openapi, reference};
 
 /// Commands and their arguments.
 pub const RUNS: [(&str, &str); 14] = [
@@ -24,15 +33,113 @@ pub const RUNS: [(&str, &str); 14] = [
     ("database adopt", "old"),
 ];
 
-/// Lists this checkout's build.
-pub fn list(listing: &mut Listing) {
-    let service = Service::start("interface-databases");
-    service.start_server_by_hand("old", &Settings::default());
-    for program in ["quorum-supervisor", "quorum-gateway"] {
-        command_lines::list_command(&service.supervisor.binaries.ours.join(program), program, listing);
-    }
+pub fn survey(build: &Build, survey: &mut Survey) {
+    let Survey {
+        listing,
+        metrics,
+        pages,
+    } = survey;
+    let installation = Scratch::new(&Account::for_servers().unwrap(), "interface-postgres");
+    fs::set_permissions(installation.path(), Permissions::from_mode(0o755)).unwrap();
+    let [node, gateway] = [(); 2].map(|()| format!("127.0.0.1:{}", free_ports(1)));
+    let options = Options {
+        gateway_flags: vec![format!("--metrics={gateway}")],
+        ..Options::default()
+    };
+    let mut service = Service::nodes_of(
+        &build.install_in(installation.path()),
+        "interface-databases",
+        options,
+    );
+    service.cluster.stop_node(0);
+    let flags = vec![format!("--metrics={node}"), "--memory-bytes=4GB".to_owned()];
+    service.cluster.start_node_with(0, &flags);
+    // The first start gives the computes' account access to the programs.
+    service.start_supervisor();
+    service.kill_supervisor();
+    list_servers(&service, listing);
+    service.start_supervisor();
+    service.start_gateway(0);
+    service.start_server_by_hand("old", &Settings::default().with("pg_quorum.lease", "20s"));
+    list_commands(&service, listing);
+
+    let document = http_get(&service.supervisor.process().address(), "/v1/openapi.json");
+    let document = serde_json::from_str(&document.expect("the OpenAPI document")).unwrap();
+    openapi::list(&document, listing);
+    pages.push(reference::api(&document));
+
+    wait_for("the gateway is ready", TIMEOUT, || {
+        http_get(&gateway, "/readyz").is_some()
+    });
+    let unknown = format!("postgresql://app.missing@{}/app", service.gateways[0].address());
+    service.try_psql(&unknown, "SELECT").unwrap_err();
+    metrics.collect(&gateway, "pg_quorum_gateway_refusals");
+    metrics.collect(&node, "pg_quorum_server_token_expiry");
+    metrics.collect(&node, "pg_quorum_server_certificate_expiry");
+}
+
+fn list_commands(service: &Service, listing: &mut Listing) {
+    let quorumctl = |words: &str| {
+        let mut command = service.quorumctl();
+        command.arg("--json").args(words.split_whitespace());
+        command
+    };
     for (command, arguments) in RUNS {
-        let words = Vec::from_iter(command.split(' ').skip(1).chain(arguments.split_whitespace()));
-        json::list_value(&format!("json {command} $"), &service.database(&words), listing);
+        let (title, words) = (format!("quorumctl {command}"), format!("{command} {arguments}"));
+        let mut refused = quorumctl(&words);
+        refused
+            .arg("--admin-token")
+            .arg(service.supervisor.gateway_token_file());
+        // That command only saves its flags.
+        if command != "database use" {
+            exits::list(&format!("{title} (wrong token)"), &mut refused, listing);
+        }
+        let output = exits::list(&title, &mut quorumctl(&words), listing);
+        if !output.stdout.is_empty() {
+            json::list(command, &output, listing);
+        }
     }
+    for (title, words) in [
+        ("quorumctl database create (repeated)", "database create shop"),
+        (
+            "quorumctl database show (unknown database)",
+            "database show missing",
+        ),
+    ] {
+        exits::list(title, &mut quorumctl(words), listing);
+    }
+}
+
+fn list_servers(service: &Service, listing: &mut Listing) {
+    let supervisor = &service.supervisor;
+    let program = |name| Account::caller().command(supervisor.binaries.ours.join(name));
+
+    let mut command = program("quorumd");
+    command
+        .args(["--node=lone", "--az=az1", "--data"])
+        .arg(service.directory().join("lone-node"));
+    exits::list_server("quorumd", &mut command, listing);
+
+    let mut command = program("quorum-gateway");
+    command.args(["--supervisor", &supervisor.url()]);
+    command.arg("--token-file").arg(supervisor.gateway_token_file());
+    command
+        .arg("--data-dir")
+        .arg(service.directory().join("lone-gateway"));
+    exits::list_server("quorum-gateway", &mut command, listing);
+
+    let mut command = program("quorum-supervisor");
+    command.args(["--nodes", &supervisor.nodes.join(",")]);
+    command.args(["--gateway", &supervisor.gateway().address()]);
+    command.args(["--compute-user", &supervisor.compute_account.name]);
+    command.arg("--postgres").arg(&supervisor.binaries.postgres);
+    command.arg("--authority").arg(supervisor.layout.pki());
+    command.arg("--data-dir").arg(supervisor.process().data);
+    exits::list_server("quorum-supervisor", &mut command, listing);
+
+    let mut command = program("quorum-supervisor");
+    command
+        .args(["stop-computes", "--data-dir"])
+        .arg(supervisor.process().data);
+    exits::list("quorum-supervisor stop-computes", &mut command, listing);
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+const REQUIRES: &str = " requires ";
+
 #[derive(Default)]
 pub struct Listing(BTreeSet<String>);
 
@@ -24,6 +26,22 @@ impl Listing {
 
     pub fn add(&mut self, line: String) {
         self.0.insert(line);
+    }
+
+    /// Records that users of an item must give an input. Unlike other lines, this one may vanish but not appear.
+    pub fn require(&mut self, item: &str, input: &str) {
+        self.add(format!("{item}{REQUIRES}{input}"));
+    }
+
+    /// Returns the released lines that are missing here, and the new requirements of released items.
+    pub fn breaks<'a>(&'a self, released: &'a Listing) -> impl Iterator<Item = &'a str> {
+        let missing = released
+            .lines()
+            .filter(|line| !line.contains(REQUIRES) && !self.offers(line));
+        missing.chain(self.lines().filter(|line| {
+            line.split_once(REQUIRES)
+                .is_some_and(|(item, _)| released.offers(item) && !released.offers(line))
+        }))
     }
 
     pub fn lines(&self) -> impl Iterator<Item = &str> {

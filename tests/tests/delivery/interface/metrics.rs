@@ -1,31 +1,108 @@
-//! The metrics of a running node, with their types and labels.
+//! The metrics of nodes, gateways and the operator, with their types and labels.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use pg_quorum_tests::service::TIMEOUT;
+use pg_quorum_tests::wait_for;
+
+use super::build::Build;
 use super::listing::Listing;
 
-pub fn scrape(address: &str) -> String {
-    let mut stream = TcpStream::connect(address).expect("connect to the metrics endpoint");
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").expect("an HTTP response");
-    assert_eq!(head.split(' ').nth(1), Some("200"), "{head}");
-    body.to_owned()
+/// The names, types and labels of the operator's metrics. It runs only in Kubernetes, so this suite cannot scrape it.
+const OPERATOR: &[(&str, &str, &[&str])] = &[
+    ("leader", "gauge", &[]),
+    ("databases", "gauge", &["state"]),
+    ("retained_databases", "gauge", &[]),
+    ("reconcile_errors", "counter", &[]),
+    ("database_ready", "gauge", &["database"]),
+    ("database_applied", "gauge", &["database"]),
+    ("database_connections", "gauge", &["database"]),
+    ("database_storage_bytes", "gauge", &["database"]),
+    ("database_awake_seconds", "counter", &["database"]),
+    ("database_cpu_seconds", "counter", &["database"]),
+    ("database_wakes", "counter", &["database"]),
+];
+
+/// The metrics of all scrapes so far, by name.
+#[derive(Default)]
+pub struct Metrics(pub BTreeMap<String, Metric>);
+
+#[derive(Default)]
+pub struct Metric {
+    pub kind: String,
+    pub help: String,
+    /// The labels by the name of the series, of which a histogram has three.
+    pub labels: BTreeMap<String, BTreeSet<String>>,
 }
 
-pub fn list(address: &str, listing: &mut Listing) {
-    let text = scrape(address);
-    listing.add("route GET /metrics".to_owned());
-    for line in text.lines() {
-        if let Some(declaration) = line.strip_prefix("# TYPE ") {
-            listing.add(format!("metric {}", declaration.replace(' ', ": ")));
-        } else if !line.starts_with('#')
-            && let Some((name, labels)) = line.split_once('{')
+/// Returns the body of a successful response.
+pub fn http_get(address: &str, path: &str) -> Option<String> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    stream
+        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+        .ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    (head.split(' ').nth(1) == Some("200")).then(|| body.to_owned())
+}
+
+impl Metrics {
+    /// Waits for a scrape that has a sample of this metric, and adds all of its metrics.
+    pub fn collect(&mut self, address: &str, awaited: &str) {
+        let mut text = String::new();
+        wait_for(&format!("{address} reports {awaited}"), TIMEOUT, || {
+            text = http_get(address, "/metrics").unwrap_or_default();
+            text.lines().any(|line| line.starts_with(awaited))
+        });
+        for family in text.split("# HELP ").skip(1) {
+            let mut lines = family.lines();
+            let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
+            let metric = self.0.entry(name.to_owned()).or_default();
+            metric.help = help.to_owned();
+            metric.kind = lines.next().unwrap().rsplit(' ').next().unwrap().to_owned();
+            for (series, labels) in lines.filter_map(|line| line.split_once('{')) {
+                let labels = labels
+                    .split("\",")
+                    .filter_map(|pair| Some(pair.split_once('=')?.0.to_owned()));
+                metric.labels.entry(series.to_owned()).or_default().extend(labels);
+            }
+        }
+    }
+
+    /// Adds the metrics that the operator's source registers, with their help.
+    pub fn read_operator(&mut self, build: &Build) {
+        let source = std::fs::read_to_string(build.source.join("crates/operator/src/monitoring.rs")).unwrap();
+        for statement in source
+            .split(";\n")
+            .filter(|text| text.contains(".register(") || text.contains(" add("))
         {
-            for (label, _) in labels.split("\",").filter_map(|pair| pair.split_once('=')) {
-                listing.add(format!("metric {name}{{{label}}}"));
+            let [_, name, _, help, ..] = Vec::from_iter(statement.split('"'))[..] else {
+                continue;
+            };
+            let known = OPERATOR.iter().find(|(known, ..)| *known == name);
+            let &(_, kind, labels) = known.unwrap_or_else(|| panic!("add the metric {name} to OPERATOR"));
+            let suffix = if kind == "counter" { "_total" } else { "" };
+            let name = format!("pg_quorum_operator_{name}{suffix}");
+            let metric = Metric {
+                kind: kind.to_owned(),
+                help: help.to_owned(),
+                labels: [(name.clone(), labels.iter().map(ToString::to_string).collect())].into(),
+            };
+            self.0.insert(name, metric);
+        }
+    }
+
+    pub fn list(&self, listing: &mut Listing) {
+        listing.add("route GET /metrics".to_owned());
+        for (name, metric) in &self.0 {
+            listing.add(format!("metric {name}: {}", metric.kind));
+            for (series, labels) in &metric.labels {
+                labels
+                    .iter()
+                    .for_each(|label| listing.add(format!("metric {series}{{{label}}}")));
             }
         }
     }
