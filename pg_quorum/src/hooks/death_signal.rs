@@ -19,7 +19,10 @@ pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
 
 unsafe extern "C" fn prctl(option: c_int, argument: c_ulong) -> c_int {
     let argument = match option {
-        libc::PR_SET_PDEATHSIG => libc::SIGQUIT.unsigned_abs().into(),
+        libc::PR_SET_PDEATHSIG => {
+            super::early_stop::register();
+            libc::SIGQUIT.unsigned_abs().into()
+        }
         _ => argument,
     };
     // SAFETY: the caller's arguments, except for the signal.

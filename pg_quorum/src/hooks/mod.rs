@@ -10,6 +10,7 @@ mod answers;
 mod backpressure;
 mod databases;
 mod death_signal;
+mod early_stop;
 mod files;
 mod forward;
 mod full_disk;

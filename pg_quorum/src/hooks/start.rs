@@ -170,7 +170,10 @@ fn prepare_and_attach() {
     explain_held_once();
     let occasion = match SWAPPED.get() {
         None => attach::Occasion::Start,
-        Some(()) => attach::Occasion::CrashRestart,
+        Some(()) => {
+            super::early_stop::note_restart();
+            attach::Occasion::CrashRestart
+        }
     };
     swap();
     attach::attach(occasion);

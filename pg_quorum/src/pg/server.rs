@@ -121,6 +121,12 @@ pub fn is_checkpointer() -> bool {
     unsafe { pg_sys::MyBackendType == pg_sys::BackendType::B_CHECKPOINTER }
 }
 
+/// Whether this process is the background writer.
+pub fn is_background_writer() -> bool {
+    // SAFETY: a plain variable of this process.
+    unsafe { pg_sys::MyBackendType == pg_sys::BackendType::B_BG_WRITER }
+}
+
 /// Whether this process replays the log.
 pub fn is_startup_process() -> bool {
     // SAFETY: a plain variable of this process.

@@ -7,7 +7,7 @@ use pg_quorum_tests::cluster::Plan;
 use pg_quorum_tests::{c_library, wait_for};
 
 use crate::failovers::group::{Group, PATIENCE, log, wait_until};
-use crate::replica_faults::servers::{reload_with, restart_with, run, value};
+use crate::replica_faults::servers::{reload_with, restart_with, run, set, stop, value};
 
 fn swap_roles(group: &mut Group) {
     group.order(&group.replicas[0].name()).expect("a failover");
@@ -34,6 +34,31 @@ fn a_new_writers_own_slot_holds_nothing_back_and_serves_it_again_later() {
     assert_eq!(value(&group.cluster.server, holding), "other");
     swap_roles(&mut group);
     wait_until(&group.cluster.server, is_used);
+}
+
+/// The restore command holds the former writer before its redo begins.
+#[test]
+fn a_fast_stop_ends_while_the_former_writer_restarts_as_a_replica() {
+    let group = Group::start("early-stop", &[0]);
+    let former = &group.cluster.server;
+    run(former, "CREATE TABLE t AS SELECT 7");
+    reload_with(former, &[("restore_command", "touch held; exec sleep 600")]);
+    group.order(&group.replicas[0].name()).expect("a failover");
+    wait_for("the restart is held", PATIENCE, || {
+        former.pgdata.join("held").exists()
+    });
+    // The postmaster starts its checkpointer only after its next event.
+    wait_for("the checkpointer runs", PATIENCE, || {
+        assert!(postgres::Client::connect(&former.uri(), postgres::NoTls).is_err());
+        let titles = deployment::descendants(former.postmaster().unwrap()).into_iter();
+        titles
+            .filter_map(|pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok())
+            .any(|title| title.contains("checkpointer"))
+    });
+    stop(former);
+    set(former, &[("restore_command", "")]);
+    former.start().unwrap();
+    wait_until(former, "pg_is_in_recovery() AND (TABLE t) = 7");
 }
 
 #[test]
