@@ -1,6 +1,7 @@
 //! The operations that add and delete databases.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use agent::messages::{APP, Alteration};
 use api::{Access, Adopt, Branch, Create, DatabaseName, Origin, Policy, PolicyChange, Problem, ProblemKind};
@@ -15,6 +16,8 @@ use crate::record::{Binding, Record, Stage};
 use crate::volumes::{WantedShares, check_quota};
 
 const DEFAULT_SUPERUSER: &str = "postgres";
+/// A node that has missed the stop of a server lists it for two more seconds.
+const STOPPED_SERVER_LISTED_FOR: Duration = Duration::from_millis(2500);
 
 fn new_record(name: DatabaseName, postgres: PgMajor, policy: Policy) -> Record {
     Record {
@@ -236,24 +239,32 @@ impl Service {
 
     /// A deletion or a handover would otherwise strike at that server's next restart.
     pub async fn refuse_foreign_writer(&self, record: &Record) -> Result<(), Problem> {
-        if record.stage == Stage::Creating || !self.parts.volumes.is_leased(record.volume).await? {
+        if self.foreign_writer(record).await?.is_none() {
             return Ok(());
+        }
+        tokio::time::sleep(STOPPED_SERVER_LISTED_FOR).await;
+        match self.foreign_writer(record).await? {
+            Some(name) => Err(Problem::conflict(format!(
+                "the server {name:?} writes to this database: stop it first"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the name of a writer that this supervisor has not started.
+    async fn foreign_writer(&self, record: &Record) -> Result<Option<String>, Problem> {
+        if record.stage == Stage::Creating || !self.parts.volumes.is_leased(record.volume).await? {
+            return Ok(None);
         }
         let is_own_name = |name: &str| {
             name.rsplit_once('-')
                 .is_some_and(|(base, slot)| base == record.name.as_str() && slot.parse::<Slot>().is_ok())
         };
         let servers = self.parts.volumes.servers(record.volume).await?;
-        match servers
-            .iter()
-            .find(|server| !(server.is_replica() || (record.policy.is_managed && is_own_name(&server.name))))
-        {
-            Some(server) => Err(Problem::conflict(format!(
-                "the server {:?} writes to this database: stop it first",
-                server.name
-            ))),
-            None => Ok(()),
-        }
+        let writers = servers.into_iter().filter(|server| !server.is_replica());
+        Ok(writers
+            .map(|server| server.name)
+            .find(|name| !(record.policy.is_managed && is_own_name(name))))
     }
 
     /// Returns this major version if computes of it can start, or the default one.
