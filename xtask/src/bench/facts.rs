@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use deployment::{capture, is_profile_guided};
+use deployment::{capture, cargo_profile, is_profile_guided, workspace_root};
 
 use super::comparison::lineup;
 use super::figure::{Figures, median};
@@ -14,6 +14,12 @@ use super::peers::{self, Peer};
 use super::setup::{Bench, tuning};
 
 const SYNCS: usize = 200;
+
+fn commit() -> String {
+    let mut git = Command::new("git");
+    git.args(["describe", "--always", "--dirty"]);
+    capture(git.current_dir(workspace_root())).unwrap_or_else(|_| "unknown".to_owned())
+}
 
 pub fn report(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let options = bench.options;
@@ -30,6 +36,7 @@ pub fn report(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
                 field("cpuinfo", "model name")?
             ),
         ),
+        ("commit", commit()),
         ("memory", field("meminfo", "MemTotal")?),
         ("kernel", capture(Command::new("uname").arg("-srm"))?),
         (
@@ -46,7 +53,7 @@ pub fn report(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             if is_profile_guided() {
                 "profile-guided"
             } else {
-                deployment::cargo_profile()
+                cargo_profile()
             }
             .to_owned(),
         ),
