@@ -17,12 +17,11 @@ impl Release {
     pub const FIRST: Release = Release { commit: "78f68d1" };
     /// Both releases of 0.1.0, oldest first.
     pub const ALL: [Release; 2] = [Release::FIRST, Release { commit: "aa0334b" }];
-    /// Version 0.2.0.
     #[doc(hidden)]
-    pub const LATEST: Release = Release { commit: "5d0826cd" };
+    pub const LATEST: Release = Release::RECORDED[Release::RECORDED.len() - 1];
     /// All releases, oldest first.
     #[doc(hidden)]
-    pub const RECORDED: &[Release] = &[Release::ALL[0], Release::ALL[1], Release::LATEST];
+    pub const RECORDED: &[Release] = &[Release::ALL[0], Release::ALL[1], Release { commit: "5d0826cd" }];
     /// The major version of PostgreSQL that all of them support.
     pub const MAJOR: PgMajor = PgMajor::V15;
 

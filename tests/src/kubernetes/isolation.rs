@@ -55,7 +55,7 @@ pub fn isolated(test: impl FnOnce()) {
 }
 
 /// Returns the outside process that has made the namespaces, or `None` outside of them.
-pub(crate) fn owner() -> Option<u32> {
+pub(super) fn owner() -> Option<u32> {
     std::env::var(OWNER_VARIABLE).ok()?.parse().ok()
 }
 

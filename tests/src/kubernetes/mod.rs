@@ -8,7 +8,7 @@
 
 mod api;
 mod control_plane;
-pub(crate) mod isolation;
+mod isolation;
 mod services;
 mod tools;
 

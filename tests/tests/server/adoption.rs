@@ -3,9 +3,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use deployment::{
-    Binaries, NodeProcess, Server, Settings, ShutdownMode, as_root, capture, distribution_major, run,
-};
+use deployment::{NodeProcess, Server, Settings, ShutdownMode, as_root, capture, distribution_major, run};
 use pg_quorum_tests::checks::{assert_same_dump, check_everything, dump};
 use pg_quorum_tests::cluster::{Cluster, Plan, refused_start};
 use pg_quorum_tests::{sql, wait_for};

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
-use deployment::{capture, workspace_root};
+use deployment::workspace_root;
 use pg_quorum_tests::service::{Service, TIMEOUT};
 use pg_quorum_tests::wait_for;
 

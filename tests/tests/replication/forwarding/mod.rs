@@ -2,12 +2,31 @@
 //!
 //! Most claims are cases that share one cluster. `PG_QUORUM_TEST_CASE=TEXT` runs only those with this text in their names.
 
-mod long;
+mod applications;
+mod cases;
+mod commits;
+mod defaults;
+mod isolation;
+mod login;
+mod refusals;
 mod rig;
+mod router;
+mod sessions;
+mod transcripts;
+mod traps;
+mod wire;
 
 use pg_quorum_tests::sql::{connect, execute, value};
 
 use crate::forwarding::rig::{Rig, code};
+
+/// Returns the content of a file in this directory.
+fn read_file(name: &str) -> String {
+    let path = deployment::workspace_root()
+        .join("tests/tests/replication/forwarding")
+        .join(name);
+    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("read {}: {error}", path.display()))
+}
 
 #[test]
 fn a_replica_forwards_an_insert_when_asked_to_and_reads_the_row() {

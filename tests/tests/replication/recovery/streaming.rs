@@ -6,7 +6,7 @@ use deployment::{Server, Settings, ShutdownMode, Signal, capture, kill};
 use pg_quorum_tests::checks::assert_same_dump;
 use pg_quorum_tests::postgres_tests::{CORE_REGRESSION_DATABASE, PostgresTests};
 use pg_quorum_tests::replica::{catch_up, wait_until};
-use pg_quorum_tests::{is_full, sql, wait_for};
+use pg_quorum_tests::{sql, wait_for};
 use postgres::{Client, NoTls};
 
 use crate::recovery::pair::{PATIENCE, Pair, assert_contains, failure, follow, set, start, wait_for_log};

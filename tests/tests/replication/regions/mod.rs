@@ -1,6 +1,15 @@
 //! Followers in a second region: their relays and replicas, switchovers, promotions and rejoins.
 
-mod long;
+mod bound;
+mod doctor;
+mod figures;
+mod promotions;
+mod rejoins;
+mod relays;
+mod replicas;
+mod seeds;
+mod service;
+mod switchovers;
 
 use pg_quorum_tests::regions::{EAST, Regions, WEST, wait_until};
 use pg_quorum_tests::sql;

@@ -129,7 +129,8 @@ fn credentials(expiries: &[Expiry], servers: &[ServerReport]) -> Vec<Finding> {
             "none are used: connections are not authenticated",
         )];
     };
-    let remedy = "repeat its quorumctl pki command, and replace the file; for an authority, see install/security.md";
+    let remedy =
+        "repeat its quorumctl pki command, and replace the file; for an authority, see install/security.md";
     let warnings = expiries.iter().filter_map(Expiry::warning);
     let mut found =
         Vec::from_iter(warnings.map(|warning| Finding::problem(Check::Credentials, warning, remedy)));

@@ -7,7 +7,7 @@ use crate::forwarding::rig::Rig;
 /// Runs functions that take a [`Rig`], each with an empty schema `public`, on one new cluster.
 macro_rules! run_cases {
     ($cluster:literal, $($case:ident),+ $(,)?) => {
-        $crate::forwarding::long::cases::run($cluster, &[$((stringify!($case), $case)),+])
+        $crate::forwarding::cases::run($cluster, &[$((stringify!($case), $case)),+])
     };
 }
 pub(super) use run_cases;
