@@ -41,7 +41,7 @@ fn a_new_writers_own_slot_holds_nothing_back_and_serves_it_again_later() {
 fn a_fast_stop_ends_while_the_former_writer_restarts_as_a_replica() {
     let group = Group::start("early-stop", &[0]);
     let former = &group.cluster.server;
-    run(former, "CREATE TABLE t AS SELECT 7");
+    run(former, "CREATE TABLE seven AS SELECT 7");
     reload_with(former, &[("restore_command", "touch held; exec sleep 600")]);
     group.order(&group.replicas[0].name()).expect("a failover");
     wait_for("the restart is held", PATIENCE, || {
@@ -58,7 +58,7 @@ fn a_fast_stop_ends_while_the_former_writer_restarts_as_a_replica() {
     stop(former);
     set(former, &[("restore_command", "")]);
     former.start().unwrap();
-    wait_until(former, "pg_is_in_recovery() AND (TABLE t) = 7");
+    wait_until(former, "pg_is_in_recovery() AND (TABLE seven) = 7");
 }
 
 #[test]
