@@ -26,6 +26,12 @@ const KEPT_VARIABLES: [&str; 8] = [
     "RUST_LOG",
 ];
 
+/// Runs a command. When standard input closes, it removes the directory `$0` and ends the command. So the tests end with xtask, however that
+/// ends. The kernel's signal for a parent's death does not pass `sudo`.
+const UNTIL_INPUT_ENDS: &str = r#"exec 3<&0
+setpriv --pdeathsig=KILL sh -c 'cat; rm -rf "$0"; kill $PPID' "$0" <&3 &
+exec "$@" 3<&- </dev/null"#;
+
 #[derive(Clone)]
 pub struct Test {
     /// nextest's ID of the test program, such as `quorum::model`.
@@ -38,8 +44,8 @@ pub struct Test {
 /// Built test programs.
 pub struct Programs {
     nextest: PathBuf,
-    /// Has cargo's descriptions of the workspace and the build.
-    metadata: TempDir,
+    /// Has cargo's descriptions of the workspace and the build, and the template clusters.
+    scratch: TempDir,
     length: Length,
 }
 
@@ -57,8 +63,8 @@ struct ListedProgram {
 impl Programs {
     /// Builds the tests that these arguments of cargo select.
     pub fn build(selection: &[String], length: Length) -> Result<Programs> {
-        let (nextest, metadata) = (setup::install_nextest()?, tempfile::tempdir()?);
-        let workspace = metadata.path().join("workspace.json");
+        let (nextest, scratch) = (setup::install_nextest()?, tempfile::tempdir()?);
+        let workspace = scratch.path().join("workspace.json");
         fs::write(
             &workspace,
             capture(&mut cargo(&["metadata", "--format-version=1", "--no-deps"]))?,
@@ -74,10 +80,10 @@ impl Programs {
             .args(selection)
             .env("RUSTC_WRAPPER", workspace_root().join("xtask/rustc-for-tests"))
             .stderr(Stdio::inherit());
-        fs::write(metadata.path().join("build.json"), capture(&mut build)?)?;
+        fs::write(scratch.path().join("build.json"), capture(&mut build)?)?;
         Ok(Programs {
             nextest,
-            metadata,
+            scratch,
             length,
         })
     }
@@ -85,9 +91,9 @@ impl Programs {
     fn add_arguments(&self, action: &str, command: &mut Command) {
         command
             .args(["nextest", action, self.length.profile(), "--cargo-metadata"])
-            .arg(self.metadata.path().join("workspace.json"))
+            .arg(self.scratch.path().join("workspace.json"))
             .arg("--binaries-metadata")
-            .arg(self.metadata.path().join("build.json"));
+            .arg(self.scratch.path().join("build.json"));
     }
 
     pub fn list(&self, filter: Option<&str>) -> Result<Vec<Test>> {
@@ -115,12 +121,20 @@ impl Programs {
             in_workspace("env")
         };
         command.args(environment.iter().map(|(name, value)| assignment(name, value)));
+        command.arg(assignment(
+            "PG_QUORUM_TEST_TEMPLATES",
+            &self.scratch.path().into(),
+        ));
+        command
+            .args(["sh", "-c", UNTIL_INPUT_ENDS])
+            .arg(self.scratch.path());
         self.add_arguments("run", command.arg(&self.nextest));
         for Test { binary, name, .. } in tests {
             command.arg(format!("--filterset=binary_id(={binary}) & test(={name})"));
         }
+        let (input, _open_until_the_end) = std::io::pipe()?;
         command
-            .stdin(Stdio::null())
+            .stdin(input)
             .status()
             .context("start cargo-nextest")
             .map(drop)
@@ -153,4 +167,23 @@ fn environment_as_root() -> Result<Command> {
 
 fn assignment(name: &str, value: &OsString) -> OsString {
     OsString::from_iter([name.as_ref(), "=".as_ref(), value.as_os_str()])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
+    use super::*;
+
+    #[test]
+    fn a_run_ends_with_its_input() {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", UNTIL_INPUT_ENDS])
+            .arg(scratch.path())
+            .args(["sleep", "600"]);
+        assert_eq!(shell.stdin(Stdio::null()).status().unwrap().signal(), Some(15));
+        assert!(!scratch.path().exists());
+    }
 }

@@ -159,10 +159,13 @@ impl<'a> Plan<'a> {
 
     fn run_batch(&self, batch: Batch, cases: &[&Case], journal: &Journal) -> Result<()> {
         report::step(&format!("Running {} tests: {batch}", cases.len()));
+        if self.options.full {
+            report::detail(
+                "If you interrupt this, the running tests fail. Repeat the command to continue with them.",
+            );
+        }
         let is_system = batch.major().is_some();
-        let templates = tempfile::tempdir()?;
         let mut environment: Vec<(&str, OsString)> = vec![
-            ("PG_QUORUM_TEST_TEMPLATES", templates.path().into()),
             (
                 "PG_QUORUM_TEST_JOURNAL",
                 std::path::absolute(journal.path())?.into(),

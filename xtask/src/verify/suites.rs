@@ -98,7 +98,12 @@ fn system_suites() -> Result<Vec<Suite>> {
     for program in fs::read_dir(workspace_root().join("tests/tests"))? {
         let program = program?;
         let main = program.path().join("main.rs");
-        let text = fs::read_to_string(&main).with_context(|| format!("read {}", main.display()))?;
+        let text = fs::read_to_string(&main).with_context(|| {
+            format!(
+                "read {}: a suite is a module of a program in tests/tests",
+                main.display()
+            )
+        })?;
         let modules = text
             .lines()
             .filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
