@@ -92,7 +92,9 @@ impl Invocation<'_> {
             [] if volumes.0.is_empty() => bail!(
                 "no volume is named {name}; the nodes list none: check that they run and that the token has not expired, or use the UUID"
             ),
-            [] => bail!("no volume is named {name}; the nodes that answer list {volumes}"),
+            [] => bail!(
+                "no volume is named {name}; the nodes that answer list {volumes}; if they require tokens, they list only the volumes of yours"
+            ),
             _ => bail!("several volumes have this name; use a UUID: {named}"),
         }
     }

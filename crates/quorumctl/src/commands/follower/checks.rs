@@ -39,7 +39,7 @@ pub fn check_archive(follower: &LocatedVolume) -> Result<()> {
     let health = archive_health(follower);
     ensure!(
         health.is_restorable == Some(true),
-        "the follower has no archive from which it could be restored: see quorumctl archive status"
+        "the follower has no archive from which it could be restored: see quorumctl archive status, with --wait if the follower is new"
     );
     if let Some(problem) = health.problem {
         eprintln!("quorumctl: warning: the follower's archive: {problem}");
