@@ -7,7 +7,7 @@ use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, StatxFlags, statvfs, statx};
 
 /// Files in memory outlive a killed process just as those on a disk, and take no time to sync or remove. Tests of disks that
 /// fail bring their own file systems.
-const MEMORY: &str = "/dev/shm";
+const MEMORY: &str = "/dev/shm/pg_quorum-tests";
 const NEEDED_MEMORY_BYTES: u64 = 14 << 30;
 
 /// A directory of the servers' account, deleted on drop unless the test panics.
@@ -37,12 +37,15 @@ fn root() -> PathBuf {
         return PathBuf::from(root);
     }
     if !crate::is_full() && is_memory_suitable() {
-        return Path::new(MEMORY).join("pg_quorum-tests");
+        return PathBuf::from(MEMORY);
     }
     PathBuf::from("/var/tmp/pg_quorum-tests")
 }
 
 fn is_memory_suitable() -> bool {
+    if std::fs::create_dir_all(MEMORY).is_err() {
+        return false;
+    }
     let has_room = statvfs(MEMORY).is_ok_and(|found| {
         found.f_bavail * found.f_frsize >= NEEDED_MEMORY_BYTES
             && !found.f_flag.contains(StatVfsMountFlags::NOEXEC)

@@ -500,14 +500,12 @@ fn five_hundred_connections_read_and_commit_through_one_link() {
         count(&mut client, "pages_dropped"),
         count(&mut client, "pages_refetched"),
     );
-    let uri = cluster.server.uri();
-    let all_are_connected = std::sync::Barrier::new(SESSIONS);
+    let clients = Vec::from_iter((0..SESSIONS).map(|_| cluster.connect()));
+    let all_are_ready = &std::sync::Barrier::new(SESSIONS);
     std::thread::scope(|scope| {
-        for session in 0..SESSIONS {
-            let (uri, all_are_connected) = (&uri, &all_are_connected);
+        for (session, mut client) in clients.into_iter().enumerate() {
             scope.spawn(move || {
-                let mut client = sql::connect(uri);
-                all_are_connected.wait();
+                all_are_ready.wait();
                 for round in 0..4 {
                     let key = (session * 7919 + round * 25_013) % 100_000 + 1;
                     let right = format!("SELECT b = repeat(md5('{key}'), 12) FROM t WHERE a = {key}");
