@@ -135,17 +135,16 @@ fn a_terminated_session_releases_its_locks(rig: &Rig) {
     rig.define(TABLE);
     let mut holder = rig.writer();
     execute(&mut holder, "SELECT pg_advisory_lock(1)");
-    let mut session = rig.session(0);
-    let terminate = format!("SELECT pg_terminate_backend({})", backend_pid(&mut session));
+    // The driver reports only the end of the connection, if that arrives together with the error.
+    let mut session = Wire::open(rig.replica(0));
+    let terminate = format!("SELECT pg_terminate_backend({})", session.pid);
     thread::scope(|scope| {
         scope.spawn(|| {
             rig.wait_for_a_lock_wait();
             execute(&mut connect(&rig.replica(0).uri()), &terminate);
         });
-        assert_eq!(
-            code(&mut session, "DELETE FROM t; SELECT pg_advisory_lock(1)"),
-            "57P01"
-        );
+        let answers = session.run(Protocol::Simple, &["DELETE FROM t; SELECT pg_advisory_lock(1)"]);
+        assert!(answers.last().unwrap().contains("C57P01"), "{answers:?}");
     });
     rig.wait_on_writer("SELECT count(*) = 2 FROM (TABLE t FOR UPDATE SKIP LOCKED) free");
 }
