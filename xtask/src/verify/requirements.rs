@@ -60,6 +60,7 @@ fn missing_for_module(module: &str, major: Option<PgMajor>) -> Option<&'static s
         ),
         "needs_io_uring" => (has_io_uring(), "io_uring"),
         "needs_postgres_17" => (major >= Some(PgMajor::V17), "PostgreSQL 17 or later"),
+        "needs_postgres_18" => (major >= Some(PgMajor::V18), "PostgreSQL 18 or later"),
         "needs_s3" => (
             seaweedfs().is_some() || has_conda(),
             "micromamba, or SeaweedFS in PG_QUORUM_TEST_WEED",

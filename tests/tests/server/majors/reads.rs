@@ -11,7 +11,6 @@ use pg_quorum_tests::sql::{backend_pid, cancel};
 use pg_quorum_tests::{is_full, sql};
 use postgres::Client;
 use postgres::error::SqlState;
-use types::PgMajor;
 
 use crate::majors::{number, start, wait_for_process};
 
@@ -24,7 +23,34 @@ const SCATTERED: &str = "BEGIN; SET LOCAL enable_seqscan = off; SET LOCAL enable
 const SCATTERED_IS: u64 = 996_400;
 
 #[test]
-fn every_io_method_reads_the_right_pages_from_the_same_directory() {
+fn reads_are_right_with_the_default_io_method() {
+    check_reads(&start_with_table());
+}
+
+mod needs_postgres_18 {
+    use super::*;
+
+    #[test]
+    fn sync_and_worker_read_the_right_pages_from_the_same_directory() {
+        let cluster = start_with_table();
+        check_io_method(&cluster, ShutdownMode::Immediate, "sync");
+        check_io_method(&cluster, ShutdownMode::Fast, "worker");
+        reads_in_flight_keep_their_chunk(&cluster);
+    }
+
+    mod needs_io_uring {
+        use super::*;
+
+        #[test]
+        fn io_uring_and_sync_read_the_right_pages_from_the_same_directory() {
+            let cluster = start_with_table();
+            check_io_method(&cluster, ShutdownMode::Fast, "io_uring");
+            check_io_method(&cluster, ShutdownMode::Immediate, "sync");
+        }
+    }
+}
+
+fn start_with_table() -> Cluster {
     // Read streams look ahead only as far as a process's share of the buffers allows.
     let settings = Settings::default()
         .with("shared_buffers", "11MB")
@@ -36,41 +62,22 @@ fn every_io_method_reads_the_right_pages_from_the_same_directory() {
         &mut client,
         "INSERT INTO filler SELECT g, x FROM filler, generate_series(1, 2)",
     );
-    if cluster.server.binaries.major < PgMajor::V18 {
-        return check_reads(&cluster);
-    }
-    for (method, stop) in [
-        ("io_uring", ShutdownMode::Fast),
-        ("sync", ShutdownMode::Immediate),
-        ("worker", ShutdownMode::Fast),
-    ] {
-        cluster.server.stop(stop).expect("pg_ctl stop");
+    cluster
+}
+
+fn check_io_method(cluster: &Cluster, stop: ShutdownMode, method: &str) {
+    cluster.server.stop(stop).expect("pg_ctl stop");
+    cluster
+        .server
+        .configure(&Settings::default().with("io_method", method))
+        .expect("write postgresql.conf");
+    cluster.start_server();
+    assert!(
         cluster
-            .server
-            .configure(&Settings::default().with("io_method", method))
-            .expect("write postgresql.conf");
-        if let Err(error) = cluster.server.start() {
-            assert!(
-                format!("{error:#}").contains("could not setup io_uring queue"),
-                "{error:#}"
-            );
-            println!("this kernel or container forbids io_uring");
-            cluster
-                .server
-                .configure(&Settings::default().with("io_method", "worker"))
-                .expect("write postgresql.conf");
-            cluster.start_server();
-            continue;
-        }
-        println!("io_method = {method}");
-        assert!(
-            cluster
-                .server_log()
-                .contains(&format!("local pages are read with io_method = {method}"))
-        );
-        check_reads(&cluster);
-    }
-    reads_in_flight_keep_their_chunk(&cluster);
+            .server_log()
+            .contains(&format!("local pages are read with io_method = {method}"))
+    );
+    check_reads(cluster);
 }
 
 fn check_reads(cluster: &Cluster) {
