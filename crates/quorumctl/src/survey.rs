@@ -85,19 +85,16 @@ impl Survey {
         self.views.iter().flat_map(|view| view.reports.clone()).collect()
     }
 
-    /// Returns one report for each configured address, with the segments that any of the tokens shows.
+    /// Returns the report of each configured address for the user's own token. A node that has nothing for that token gets the
+    /// segments of the further ones. The others do not, because scripts rely on one segment for each node.
     pub fn nodes(&self) -> Vec<NodeReport> {
         let mut reports = self.own().configured().to_vec();
-        for view in &self.views[1..] {
-            for (report, further) in reports.iter_mut().zip(view.configured()) {
-                let Ok(node) = &mut report.outcome else {
-                    continue;
-                };
-                for status in further.segments() {
-                    if node.segment(status.segment).is_none() {
-                        node.segments.push(status.clone());
-                    }
-                }
+        for (index, report) in reports.iter_mut().enumerate() {
+            if let Ok(node) = &mut report.outcome
+                && node.segments.is_empty()
+            {
+                let further = self.views[1..].iter().map(|view| &view.reports[index]);
+                node.segments = further.flat_map(NodeReport::segments).cloned().collect();
             }
         }
         reports

@@ -50,6 +50,26 @@ fn one_of_several_simultaneous_clones_gets_the_name() {
 }
 
 #[test]
+fn node_status_shows_other_volumes_only_on_nodes_without_the_tokens_own() {
+    let cluster = Cluster::start("further-tokens");
+    run(&cluster, "volume rename shop").unwrap();
+    run(&cluster, "volume clone --name staging").unwrap();
+    let names = || {
+        let rows = json(&cluster, "node status");
+        Vec::from_iter(
+            rows.as_array()
+                .unwrap()
+                .iter()
+                .map(|row| row["volume_name"].clone()),
+        )
+    };
+    assert_eq!(names(), ["shop"; 6]);
+    cluster.server.stop(ShutdownMode::Fast).unwrap();
+    run(&cluster, "--volume shop volume delete --yes").unwrap();
+    assert_eq!(names(), ["staging"; 6]);
+}
+
+#[test]
 fn a_rename_works_with_a_zone_down_and_can_be_repeated() {
     const RENAME: &str = "--volume shop volume rename market";
     let mut cluster = Cluster::start("rename");
