@@ -11,6 +11,7 @@ use deployment::{
 use types::PgMajor;
 
 use super::archive;
+use super::directory::{create_in_steps, remove_if_incomplete};
 use super::record::{DEFAULT_PORT_BASE, Record};
 use super::regions::{self, SecondRegion};
 use super::servers::{MOST_REPLICAS, server};
@@ -315,10 +316,18 @@ fn start_nodes(
 /// the writer. On a follower, none is.
 fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -> Result<()> {
     let primary = &servers[0];
+    for server in servers.iter().filter(|server| server.postmaster().is_none()) {
+        remove_if_incomplete(&server.pgdata)?;
+    }
     if servers.iter().any(|server| server.postmaster().is_none()) {
         let volume = tools.wait_for_volume(primary)?;
         if !primary.exists() {
-            create_primary(layout, tools, primary, volume.is_some())?;
+            primary.account.create_dir(&layout.computes())?;
+            primary.account.create_dir(&layout.sockets())?;
+            create_in_steps(&primary.pgdata, || {
+                create_primary(tools, primary, volume.is_some())?;
+                configure(layout, tools, primary)
+            })?;
         }
     }
     if servers.len() > 1 {
@@ -331,11 +340,10 @@ fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -
     stopped.sort_by_key(|server| server.is_replica() || !server.exists());
     for server in stopped {
         if !server.exists() {
-            let mut create = tools.quorumctl(server);
-            create.args(["--volume", &tools.volume(server)?]);
-            create.args(["replica", "create", "--primary", &conninfo(primary), "-D"]);
-            capture(create.arg(&server.pgdata))?;
-            configure(layout, tools, server)?;
+            create_in_steps(&server.pgdata, || {
+                create_replica(tools, server, primary)?;
+                configure(layout, tools, server)
+            })?;
         }
         report::step(&format!("Starting the server {}", server.name()));
         start(server)?;
@@ -353,15 +361,17 @@ fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -
     Ok(())
 }
 
-fn create_primary(layout: &DeploymentLayout, tools: &Tools, server: &Server, has_volume: bool) -> Result<()> {
-    server.account.create_dir(&layout.computes())?;
-    server.account.create_dir(&layout.sockets())?;
+fn create_replica(tools: &Tools, server: &Server, primary: &Server) -> Result<()> {
+    let mut create = tools.quorumctl(server);
+    create.args(["--volume", &tools.volume(server)?]);
+    create.args(["replica", "create", "--primary", &conninfo(primary), "-D"]);
+    capture(create.arg(&server.pgdata)).map(drop)
+}
+
+fn create_primary(tools: &Tools, server: &Server, has_volume: bool) -> Result<()> {
     if has_volume && tools.is_follower(server)? {
         report::step("Creating a replica of the follower");
-        let mut create = tools.quorumctl(server);
-        create.args(["--volume", &tools.volume(server)?]);
-        create.args(["replica", "create", "--primary", &conninfo(server), "-D"]);
-        capture(create.arg(&server.pgdata))?;
+        create_replica(tools, server, server)?;
     } else if has_volume {
         report::step("The data directory is missing: creating a new one for the volume");
         capture(
@@ -374,7 +384,7 @@ fn create_primary(layout: &DeploymentLayout, tools: &Tools, server: &Server, has
         report::step("Creating a cluster (initdb)");
         server.initdb(&[])?;
     }
-    configure(layout, tools, server)
+    Ok(())
 }
 
 fn conninfo(server: &Server) -> String {
