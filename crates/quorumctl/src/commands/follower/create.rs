@@ -157,6 +157,8 @@ fn print(invocation: &Invocation<'_>, created: &Created) -> Result<bool> {
     if let Some(token) = &created.token {
         eprintln!("the follower's token is {}", token.display());
     }
-    eprintln!("the follower gets its source's log while `quorumctl follower run` runs for these nodes");
+    eprintln!(
+        "the follower gets its source's log while a supervisor or `quorumctl follower run` runs for these nodes"
+    );
     print_text(&format!("{}\n", created.volume)).map(|()| true)
 }
