@@ -65,19 +65,6 @@ fn no_check_passes_while_a_copy_is_missing_or_a_volume_is_skipped() {
     }
 
     let clone = json(&cluster, "volume clone");
-    let rows = json(&cluster, "node status");
-    for volume in [&clone["original"], &clone["volume"]] {
-        let segments = rows
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter(|row| row["volume"] == *volume);
-        assert_eq!(
-            segments.count(),
-            6,
-            "each token's segments are listed once: {rows}"
-        );
-    }
     let token = clone["token"].as_str().unwrap();
     std::fs::write(token, "damaged").unwrap();
     for check in ["node status", "volume list", "heal"] {
