@@ -29,6 +29,7 @@ pub mod scratch;
 pub mod service;
 pub mod sql;
 pub mod status;
+pub mod takeover;
 pub mod volume;
 pub mod wal_files;
 mod watchdog;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::v1;
-use quorum::{QuorumSet, RequestContext};
+use quorum::{QuorumSet, Refusal, RequestContext};
 use types::{Epoch, Membership, SegmentId, VolumeId};
 
 use crate::channel::NodeClient;
@@ -123,9 +123,11 @@ async fn retry<T, F: Future<Output = Result<T, CallError>>>(
     attempt: impl Fn() -> F,
     deadline: Instant,
 ) -> Result<T, CallError> {
+    // A segment copies a damaged file of slots or of a value from its peers within seconds.
+    let is_damage = |error: &CallError| error.refused().is_some_and(|it| it.reason == Refusal::Damaged);
     loop {
         match attempt().await {
-            Err(error) if error.may_succeed_later() && Instant::now() < deadline => {}
+            Err(error) if (error.may_succeed_later() || is_damage(&error)) && Instant::now() < deadline => {}
             outcome => return outcome,
         }
         tokio::time::sleep(PAUSE).await;

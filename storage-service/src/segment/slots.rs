@@ -93,12 +93,17 @@ pub(crate) fn newer_slots_format(dir: &Path) -> Option<(u32, PathBuf)> {
 
 /// These functions block.
 impl Segment {
-    /// Returns the slots.
+    /// Returns the slots, to the holder of the current epoch or to an observer without one.
     ///
     /// # Errors
     /// The refusal to reply with.
     pub fn load_slots(&self, context: &RequestContext) -> Result<Arc<SavedSlots>, Box<Refused>> {
-        self.check_current(context)?;
+        if context.epoch.is_some() {
+            self.check_current(context)?;
+        } else {
+            self.check_context(context)?;
+            self.with_machine(|machine| machine.check_undamaged(self.now()))?;
+        }
         let damaged = || self.refuse_slots(Refusal::Damaged, "its file is damaged");
         self.slots.saved().ok_or_else(damaged)
     }

@@ -4,17 +4,11 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use client::Attachment;
 use deployment::{Server, Settings, ShutdownMode};
 use pg_quorum_tests::cluster::{Cluster, Plan, refused_start};
 use pg_quorum_tests::ports::free_ports;
+use pg_quorum_tests::takeover::begin_to_take_over;
 use pg_quorum_tests::{sql, wait_for};
-use proto::convert::promise_outcome;
-use proto::v1;
-use proto::v1::segment_client::SegmentClient;
-use quorum::RequestContext;
-use quorum::segment::PromiseRequest;
-use types::{ComputeId, Epoch, Owner};
 use uuid::Uuid;
 
 /// With the usual lease, a stall of a second lets a rival take the volume.
@@ -147,33 +141,6 @@ fn a_forced_take_over_fences_the_first_server_for_good() {
         "the refusal does not say what to do:\n{said}"
     );
     second.start().expect("the owner starts again immediately");
-}
-
-/// Requests the next epoch from the first nodes, like a standby machine that then dies.
-#[tokio::main(flavor = "current_thread")]
-async fn begin_to_take_over(attachment: &Attachment, nodes: usize) {
-    for member in &attachment.membership.members[..nodes] {
-        let address = format!("http://{}", member.address);
-        let mut node = SegmentClient::connect(address).await.expect("connect to a node");
-        let request = PromiseRequest {
-            context: RequestContext {
-                epoch: Epoch {
-                    number: attachment.epoch.number + 1,
-                    writer: Uuid::from_u128(77),
-                },
-                ..attachment.context(member.segment)
-            },
-            owner: Owner {
-                compute: ComputeId(Uuid::from_u128(2)),
-                description: "a standby machine".into(),
-            },
-            last_held_epoch: 0,
-            force: true,
-        };
-        let promised = node.promise(v1::PromiseRequest::from(request)).await;
-        let outcome = promise_outcome(promised.expect("an answer").into_inner());
-        outcome.expect("it can be understood").expect("it is a promise");
-    }
 }
 
 /// With two segments lost to the standby machine, one more node that fails would be one too many.

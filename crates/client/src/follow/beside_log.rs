@@ -5,8 +5,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use proto::v1;
+use quorum::RequestContext;
 use quorum::slots::{SavedSlots, SlotsVersion};
 use quorum::values::{SavedValue, ValueName, ValueVersion};
+use types::Epoch;
 
 use super::RoleError;
 use crate::channel::NodeClient;
@@ -14,18 +16,32 @@ use crate::error::within;
 use crate::quorum_call::{Members, Quorum};
 use crate::{
     Appender, Attachment, CallError, ClientConfig, SlotsError, Transport, VolumeValues, observe_volume,
-    update_slots,
+    slots, update_slots,
 };
 
 /// How often to ask the source for changes.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns the replication slots of a volume, under the epoch that it has started.
+/// Returns the replication slots of a volume, even if an interrupted takeover has ended the epoch that it has started.
 ///
 /// # Errors
-/// No read quorum answers under that epoch.
+/// No read quorum answers.
 pub async fn load_slots(volume: &Attachment, transport: &Transport) -> Result<SavedSlots, SlotsError> {
-    newer_slots(&Members::connect(volume, transport)?, None, transport).await
+    let timeout = transport.timeouts.connect + transport.timeouts.request;
+    let call = |node: NodeClient, context: v1::Context| async move {
+        let observer = RequestContext {
+            epoch: Epoch::NONE,
+            ..RequestContext::try_from(context.clone())?
+        };
+        match slots::load(node.clone(), observer.into(), timeout).await {
+            // A node of 0.2.0 wants the epoch.
+            Err(CallError::Refused(_)) => slots::load(node, context, timeout).await,
+            answer => answer,
+        }
+    };
+    let members = Members::connect(volume, transport)?;
+    let answers = members.ask(Quorum::Read, call, |_| true).await;
+    Ok(SavedSlots::newest(answers.map_err(SlotsError::NoQuorum)?))
 }
 
 async fn newer_slots(

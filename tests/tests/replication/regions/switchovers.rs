@@ -5,9 +5,10 @@ use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use deployment::{Server, Signal};
+use deployment::{Server, ShutdownMode, Signal};
 use pg_quorum_tests::ledger::Ledger;
 use pg_quorum_tests::regions::{EAST, PATIENCE, Regions, WEST, is_true, wait_until};
+use pg_quorum_tests::takeover::begin_to_take_over;
 use pg_quorum_tests::{sql, wait_for};
 use postgres::{Client, NoTls};
 
@@ -180,6 +181,20 @@ fn a_killed_switchover_continues_when_it_is_repeated() {
     load.wait_for_progress(50, PATIENCE);
     ledger.finish(load);
     check_all(&regions, &ledger);
+}
+
+/// A tool that is killed between its promises and its start leaves the source with an epoch that nobody holds.
+#[test]
+fn a_switchover_begins_although_a_takeover_of_its_source_was_interrupted() {
+    let regions = Regions::start("promised-source");
+    let writer = &regions[EAST].servers[0];
+    regions[WEST].wait_until_restorable();
+    writer.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    let attachment = pgdata::load_attachment(&writer.pgdata).expect("read attach.json");
+    begin_to_take_over(&attachment.expect("the server was attached"), 6);
+    regions[WEST].wait_for_state("streaming");
+    let output = regions[WEST].run("follower switchover --without-replica");
+    assert!(output.contains("Nothing was lost"), "{output}");
 }
 
 #[test]
