@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::Number;
 use utoipa::ToSchema;
 use utoipa::openapi::schema::{Object, ObjectBuilder, SchemaType, Type};
@@ -33,6 +33,20 @@ impl<T: PartialOrd + Copy> Bounds<T> {
     fn is_within(self, limits: Bounds<T>) -> bool {
         [limits.min, self.min, self.max, limits.max].is_sorted()
     }
+}
+
+/// Refuses unknown fields in a request. A stored policy may have those of a later release.
+fn strict_bounds<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Bounds<T>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Strict<T> {
+        min: T,
+        max: T,
+    }
+    let bounds = Option::<Strict<T>>::deserialize(deserializer)?;
+    Ok(bounds.map(|Strict { min, max }| Bounds { min, max }))
 }
 
 /// Describes optional bounds within these limits.
@@ -133,10 +147,13 @@ impl Default for Policy {
 #[serde(deny_unknown_fields)]
 pub struct PolicyChange {
     #[schema(schema_with = cpu_schema)]
+    #[serde(default, deserialize_with = "strict_bounds")]
     pub cpu: Option<Bounds<f64>>,
     #[schema(schema_with = memory_schema)]
+    #[serde(default, deserialize_with = "strict_bounds")]
     pub memory_bytes: Option<Bounds<u64>>,
     #[schema(schema_with = replicas_schema)]
+    #[serde(default, deserialize_with = "strict_bounds")]
     pub replicas: Option<Bounds<u32>>,
     #[schema(maximum = 31536000000_u64)]
     pub sleep_after_ms: Option<u64>,
@@ -246,4 +263,21 @@ pub fn parse_network(text: &str) -> Result<IpNet, Problem> {
             "invalid network {text:?}: expected one such as 10.0.0.0/8"
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_has_no_unknown_fields_in_its_bounds() {
+        for name in ["cpu", "memory_bytes", "replicas"] {
+            let parse =
+                |bounds: &str| serde_json::from_str::<PolicyChange>(&format!(r#"{{"{name}": {bounds}}}"#));
+            assert_ne!(parse(r#"{"min": 1, "max": 2}"#).unwrap(), PolicyChange::default());
+            assert_eq!(parse("null").unwrap(), PolicyChange::default());
+            let error = parse(r#"{"min": 1, "max": 2, "limit": 3}"#).unwrap_err();
+            assert!(error.to_string().contains("unknown field `limit`"), "{error}");
+        }
+    }
 }

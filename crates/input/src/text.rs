@@ -25,7 +25,11 @@ fn decode(bytes: &[u8]) -> Option<String> {
         [0xfe, 0xff, ..] => utf16(u16::from_be_bytes)?,
         _ => String::from_utf8(bytes.to_vec()).ok()?,
     };
-    Some(text.replace(BYTE_ORDER_MARK, "").replace("\r\n", "\n"))
+    Some(
+        text.replace(BYTE_ORDER_MARK, "")
+            .replace("\r\n", "\n")
+            .replace('\r', "\n"),
+    )
 }
 
 /// Returns the `host:port` items of a list, which are separated by commas, blanks or line breaks. Other text between two commas
@@ -51,6 +55,7 @@ mod tests {
         for bytes in [saved.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
             assert_eq!(decode(&bytes).as_deref(), Some("ä\nb\n"));
         }
+        assert_eq!(decode(b"a\rb\r").as_deref(), Some("a\nb\n"));
         assert_eq!(decode(b"\xff\xfea"), None);
         assert_eq!(decode(b"\xe4"), None);
     }

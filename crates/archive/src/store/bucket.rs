@@ -41,6 +41,13 @@ impl Bucket {
             input::read_text(path).map_err(|error| format!("could not read {}: {error}", path.display()))
         };
         let text = credentials.map(read).transpose()?.unwrap_or_default();
+        if let Some(path) = credentials.filter(|_| is_blank(&text)) {
+            let path = path.display();
+            return Err(format!(
+                "{path} has no settings: fill it in, or leave it out to use the environment's identity"
+            )
+            .into());
+        }
         let client = build(url, &text)?;
         Ok(Bucket {
             url: url.clone(),
@@ -79,8 +86,12 @@ impl Bucket {
     fn changed_text(&self) -> Option<String> {
         let path = self.credentials.as_ref()?;
         let text = blocking(|| input::read_text(path)).ok()?;
-        (!text.trim().is_empty() && text != self.current.lock().text).then_some(text)
+        (!is_blank(&text) && text != self.current.lock().text).then_some(text)
     }
+}
+
+fn is_blank(file: &str) -> bool {
+    input::parse_credentials(file).is_ok_and(|settings| settings.is_empty())
 }
 
 fn build(url: &Url, file: &str) -> Result<Arc<dyn ObjectStore>, Box<dyn Error>> {
@@ -106,4 +117,22 @@ fn build(url: &Url, file: &str) -> Result<Arc<dyn ObjectStore>, Box<dyn Error>> 
         "az" => build!(MicrosoftAzureBuilder, AzureConfigKey, "AZURE_"),
         _ => build!(AmazonS3Builder, AmazonS3ConfigKey, "AWS_"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_without_settings_does_not_fall_back_to_the_environment() {
+        let (file, url) = (
+            tempfile::NamedTempFile::new().unwrap(),
+            Url::parse("s3://bucket").unwrap(),
+        );
+        for text in ["", "\r\n", "# to do\n[default]\n"] {
+            std::fs::write(file.path(), text).unwrap();
+            let error = Bucket::new(&url, Some(file.path())).err().expect("an error");
+            assert!(error.to_string().contains("has no settings"), "{error}");
+        }
+    }
 }
