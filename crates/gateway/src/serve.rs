@@ -4,7 +4,7 @@
 //! connections, and talks to the supervisor and the nodes.
 
 use std::io::{self, Write};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -79,10 +79,13 @@ pub async fn serve(options: Options) -> Result<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(routes.follow());
     if let Some(address) = &options.metrics {
-        tasks.spawn(metrics::serve(listen(address).await?, Arc::clone(&gateway)));
+        tasks.spawn(metrics::serve(
+            listen(address, false).await?,
+            Arc::clone(&gateway),
+        ));
     }
     for address in &options.listen {
-        let listener = listen(address).await?;
+        let listener = listen(address, shares_port_with_ipv4(address, &options.listen)).await?;
         tracing::info!("listening on {}", listener.local_addr()?);
         tasks.spawn(accept(listener, Arc::clone(&gateway), Arc::clone(&workers)));
     }
@@ -95,8 +98,15 @@ pub async fn serve(options: Options) -> Result<()> {
     Ok(())
 }
 
+/// Whether one of `all` is an IPv4 address with the same port. By default, `[::]` would take that too.
+fn shares_port_with_ipv4(address: &str, all: &[String]) -> bool {
+    let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
+    all.iter()
+        .any(|other| other.parse::<SocketAddrV4>().is_ok() && port(other) == port(address))
+}
+
 /// Listens on the first of a host's addresses.
-async fn listen(address: &str) -> Result<TcpListener> {
+async fn listen(address: &str, leaves_ipv4: bool) -> Result<TcpListener> {
     let listening = async {
         let address = lookup_host(address)
             .await?
@@ -106,6 +116,9 @@ async fn listen(address: &str) -> Result<TcpListener> {
             SocketAddr::V4(_) => TcpSocket::new_v4()?,
             SocketAddr::V6(_) => TcpSocket::new_v6()?,
         };
+        if leaves_ipv4 && address.is_ipv6() {
+            rustix::net::sockopt::set_ipv6_v6only(&socket, true)?;
+        }
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)
@@ -154,4 +167,16 @@ fn dispatch(mut socket: std::net::TcpStream, gateway: Arc<Gateway>, workers: &[W
         }
         drop(slot);
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_listener_leaves_ipv4_alone_if_both_are_given() {
+        let all = ["0.0.0.0:7432", "[::]:7432", "[::]:7433"].map(str::to_owned);
+        assert!(shares_port_with_ipv4(&all[1], &all));
+        assert!(!shares_port_with_ipv4(&all[2], &all));
+    }
 }
