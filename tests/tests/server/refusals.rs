@@ -167,6 +167,19 @@ fn a_server_without_room_for_the_link_names_the_number_of_workers_that_is_needed
         &["max_worker_processes = 2"],
     );
     sql::execute(&mut client, "ALTER SYSTEM SET max_worker_processes = 3");
+
+    // PostgreSQL's list has only the workers for which there is room.
+    cluster.server.stop(ShutdownMode::Fast).expect("pg_ctl stop");
+    let library = pg_quorum_tests::c_library::build(&cluster, "many_workers");
+    configure(
+        &cluster,
+        "shared_preload_libraries",
+        &format!("{},pg_quorum", library.display()),
+    );
+    assert_says(
+        &cluster.refused_start(),
+        &["Set max_worker_processes to 11 or more"],
+    );
 }
 
 /// Emptying `synchronous_standby_names` would switch the wait for the quorum off.

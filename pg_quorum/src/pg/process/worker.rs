@@ -18,6 +18,8 @@ const STOP_POLL: Duration = Duration::from_millis(100);
 
 /// Notified when this worker has reread the configuration.
 pub static RELOADED: tokio::sync::Notify = tokio::sync::Notify::const_new();
+/// The most requests with which to count the workers.
+const MAX_PROBES: usize = 1000;
 static NEEDED_SLOTS: AtomicUsize = AtomicUsize::new(0);
 static STOP_REQUESTED: AtomicBool = AtomicBool::new(false);
 static WAKE_DESCRIPTOR: AtomicI32 = AtomicI32::new(-1);
@@ -50,11 +52,11 @@ pub fn register() {
     let needed = before.max(usize::from(has_launcher)) + OWN_WORKERS;
     NEEDED_SLOTS.store(needed, Ordering::Relaxed);
     if registered() < before + OWN_WORKERS {
+        let (allowed, needed) = (config::get("max_worker_processes"), needed.max(requested()));
         report::fatal(
             PgSqlErrorCode::ERRCODE_INSUFFICIENT_RESOURCES,
             format!(
-                "pg_quorum needs {OWN_WORKERS} background workers, but max_worker_processes = {} leaves no room for them",
-                config::get("max_worker_processes")
+                "pg_quorum needs {OWN_WORKERS} background workers, but max_worker_processes = {allowed} leaves no room for them"
             ),
             |report| {
                 report
@@ -72,6 +74,26 @@ pub fn register() {
         .set_start_time(BgWorkerStartTime::PostmasterStart)
         .set_restart_time(Some(Duration::from_secs(1)))
         .load();
+}
+
+/// Returns how many workers have been requested, of which some were left out. The server must not start afterwards.
+///
+/// `RegisterBackgroundWorker` (bgworker.c 15.18) counts all requests in a private variable. Each further request raises that count
+/// by one. With a limit that rises by two, the first one that is accepted reveals it.
+fn requested() -> usize {
+    let accepted = registered();
+    let mut attempts = 0;
+    while registered() == accepted && attempts < MAX_PROBES {
+        attempts += 1;
+        // SAFETY: a plain variable, from which no shared memory has been sized yet.
+        unsafe { pg_sys::max_worker_processes += 2 };
+        BackgroundWorkerBuilder::new("pg_quorum count")
+            .set_library("pg_quorum")
+            .set_function("pg_quorum_cache_main")
+            .enable_shmem_access(None)
+            .load();
+    }
+    accepted + attempts
 }
 
 /// The lowest `max_worker_processes` with which this server starts.
