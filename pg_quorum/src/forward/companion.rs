@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::panic::CaughtError;
 
+use super::login;
 use super::protocol::{self, Call};
 use super::statement::Statement;
 use super::upstream::{self, Address};
@@ -106,7 +107,7 @@ impl Companion {
 
     /// Returns the last answer of this name.
     pub fn answer(&self, name: &CStr) -> String {
-        self.connection.status(name)
+        protocol::join_answer(name, |name| self.connection.status(name))
     }
 
     pub fn take_passed_cancel(&self) -> Option<CaughtError> {
@@ -133,7 +134,26 @@ impl Companion {
         Ok(())
     }
 
-    /// Runs commands that return no rows.
+    /// Checks that the companion's server is still the writer, and so has the session's locks. That takes a round trip only while the
+    /// nodes list no writer, or a successor.
+    pub fn confirm(&mut self) -> Result<(), Failure> {
+        if upstream::address() == self.address && !upstream::is_claimed() {
+            return Ok(());
+        }
+        self.check_address()?;
+        // A writer runs a query only under its lease.
+        self.run(&[c"SELECT".to_owned()], Wait::Statement)
+    }
+
+    /// A paused or dead machine closes no connection.
+    fn check_address(&self) -> Result<(), Failure> {
+        if upstream::address().is_some_and(|now| self.address.as_ref().is_some_and(|then| *then != now)) {
+            return Err(Failure::Lost("Another server has become the writer.".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Runs commands, and discards their rows.
     pub fn run(&mut self, commands: &[CString], wait: Wait) -> Result<(), Failure> {
         self.send(commands)?;
         self.connection.sync()?;
@@ -251,10 +271,7 @@ impl Companion {
 
     fn when_slow(&self, wait: Wait) -> Result<(), Failure> {
         let lost = |reason: &str| Err(Failure::Lost(reason.to_owned()));
-        // A paused or dead machine closes no connection.
-        if upstream::address().is_some_and(|now| self.address.as_ref().is_some_and(|then| *then != now)) {
-            return lost("Another server has become the writer.");
-        }
+        self.check_address()?;
         match wait {
             Wait::Statement => {}
             _ if backend::is_terminating() => {
@@ -298,13 +315,15 @@ fn connect(address: Option<&Address>) -> Result<Connection, Broken> {
         text(address.port.to_string()),
     );
     let (conninfo, (user, database)) = (forwarding::conninfo(), backend::login_names());
-    let options: [(&CStr, &CStr); 8] = [
+    let (user, startup_options) = login::identity(&user);
+    let options: [(&CStr, &CStr); 9] = [
         (c"host", &host),
         (c"port", &port),
         // Only the first `dbname` is expanded, so the name of the database stays a name.
         (c"dbname", &conninfo),
         (c"dbname", &database),
         (c"user", &user),
+        (c"options", &startup_options),
         (c"client_encoding", backend::database_encoding()),
         (c"replication", c"false"),
         (c"target_session_attrs", c"primary"),

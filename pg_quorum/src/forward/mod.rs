@@ -14,11 +14,13 @@
 //! A transaction moves to the writer at most once, and no statement is ever repeated.
 //!
 //! On the replica, [`routing`] decides where a statement runs, [`session`] runs it there, and [`replay`] lets the session read
-//! its writes. [`writer`] is the companion's side.
+//! its writes. [`writer`] is the companion's side. [`refusal`] raises the errors for the rest, on both sides.
 
 mod companion;
+pub mod login;
 mod mirror;
 pub mod protocol;
+pub mod refusal;
 pub mod replay;
 pub mod routing;
 pub mod session;

@@ -2,7 +2,7 @@
 //!
 //! A call is a `SET` of a name that the writer's hook intercepts. It takes no snapshot, and needs no SQL objects in the database.
 //! An answer is a `ParameterStatus` message, which can also be sent while a transaction ends. libpq keeps only the last value of
-//! each name, so answers begin with a serial number.
+//! each name, so answers begin with a serial number. It takes no such message above 30,000 bytes, so a long answer comes in parts.
 
 use std::ffi::{CStr, CString};
 
@@ -18,8 +18,42 @@ pub const VOLUME: &CStr = c"pg_quorum.companion_volume";
 /// The settings that a statement or a commit has changed. It is not sent if there are none. After [`Call::Open`], it
 /// has those of the companion's login.
 pub const CHANGES: &CStr = c"pg_quorum.companion_changes";
+/// The [`Effects`] of a statement. It is not sent if there are none.
+pub const EFFECTS: &CStr = c"pg_quorum.companion_effects";
+/// A further answer to [`Call::Open`], from a writer that knows [`Call::Clock`].
+pub const HAS_CLOCK: &CStr = c"pg_quorum.companion_clock";
 /// The [`Outcome`] of each transaction.
 pub const OUTCOME: &CStr = c"pg_quorum.companion_outcome";
+
+/// The longest part of an answer.
+const PART_BYTES: usize = 20_000;
+
+/// Returns the messages for an answer in ASCII. Its parts come first, and then their number under its own name.
+pub fn split_answer(name: &CStr, serial: u64, words: &str) -> Vec<(CString, String)> {
+    if words.len() <= PART_BYTES {
+        return vec![(name.to_owned(), format!("{serial}{words}"))];
+    }
+    let parts = words.as_bytes().chunks(PART_BYTES).enumerate();
+    let mut messages = Vec::from_iter(
+        parts.map(|(index, part)| (part_name(name, index), String::from_utf8_lossy(part).into_owned())),
+    );
+    messages.push((name.to_owned(), format!("{serial} +{}", messages.len())));
+    messages
+}
+
+/// Returns the last answer of this name, given the last message of each name.
+pub fn join_answer(name: &CStr, message: impl Fn(&CStr) -> String) -> String {
+    let answer = message(name);
+    let Some((serial, count)) = answer.split_once(" +") else {
+        return answer;
+    };
+    let parts = (0..count.parse().unwrap_or(0)).map(|index| message(&part_name(name, index)));
+    std::iter::once(serial.to_owned()).chain(parts).collect()
+}
+
+fn part_name(name: &CStr, index: usize) -> CString {
+    CString::new(format!("{}_{index}", name.to_string_lossy())).expect("a name has no zero byte")
+}
 
 #[derive(PartialEq, Eq, Debug)]
 pub enum Call {
@@ -31,6 +65,8 @@ pub enum Call {
     Apply(Vec<Setting>),
     /// Asks for the settings that have changed since the last call.
     Report,
+    /// Gives `now()` the value that it has on the replica.
+    Clock(i64),
 }
 
 impl Call {
@@ -40,6 +76,7 @@ impl Call {
             Call::Apply(settings) => format!("apply{}", encode(settings)),
             Call::Defaults(settings) => format!("defaults{}", encode(settings)),
             Call::Report => "report".to_owned(),
+            Call::Clock(start) => format!("clock {start}"),
         };
         CString::new(format!("SET {} = '{value}'", CALL.to_string_lossy())).expect("zero bytes are escaped")
     }
@@ -57,22 +94,35 @@ impl Call {
             "apply" => words.map(decode).collect::<Option<_>>().map(Call::Apply),
             "defaults" => words.map(decode).collect::<Option<_>>().map(Call::Defaults),
             "report" => Some(Call::Report),
+            "clock" => words.next()?.parse().ok().map(Call::Clock),
             _ => None,
         }
     }
 }
 
-/// Returns a space and a word for each setting. The words are ASCII, without quotes and backslashes.
-pub fn encode(settings: &[Setting]) -> String {
-    fn escape(text: &CStr, words: &mut String) {
-        for byte in text.to_bytes() {
-            if byte.is_ascii_alphanumeric() || b"._-".contains(byte) {
-                words.push(char::from(*byte));
-            } else {
-                words.push_str(&format!("%{byte:02x}"));
-            }
+pub(super) fn escape(text: &CStr, words: &mut String) {
+    for byte in text.to_bytes() {
+        if byte.is_ascii_alphanumeric() || b"._-".contains(byte) {
+            words.push(char::from(*byte));
+        } else {
+            words.push_str(&format!("%{byte:02x}"));
         }
     }
+}
+
+pub(super) fn unescape(text: &str) -> Option<CString> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend(rest.bytes());
+    }
+    CString::new(bytes).ok()
+}
+
+/// Returns a space and a word for each setting. The words are ASCII, without quotes and backslashes.
+pub fn encode(settings: &[Setting]) -> String {
     let mut words = String::new();
     for setting in settings {
         words.push(' ');
@@ -91,16 +141,6 @@ pub fn encode(settings: &[Setting]) -> String {
 }
 
 fn decode(word: &str) -> Option<Setting> {
-    fn unescape(text: &str) -> Option<CString> {
-        let mut parts = text.split('%');
-        let mut bytes = parts.next()?.as_bytes().to_vec();
-        for part in parts {
-            let (digits, rest) = part.split_at_checked(2)?;
-            bytes.push(u8::from_str_radix(digits, 16).ok()?);
-            bytes.extend(rest.bytes());
-        }
-        CString::new(bytes).ok()
-    }
     let mut fields = word.split(':');
     let (name, value) = (unescape(fields.next()?)?, unescape(fields.next()?)?);
     let is_superuser = fields.next()? == "s";
@@ -123,12 +163,50 @@ pub fn parse_changes(answer: &str) -> Option<Vec<Setting>> {
     answer.split(' ').skip(1).map(decode).collect()
 }
 
+/// What the replica must know of the companion's state after a statement, apart from settings.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Effects {
+    /// The transaction may have taken an advisory lock that outlasts it.
+    pub has_locked: bool,
+    /// The statement has set the seed of `random()`.
+    pub has_seeded: bool,
+    /// A function has caught the error for a cursor that does not exist.
+    pub has_missed_cursor: bool,
+    /// The open cursors.
+    pub cursors: Vec<CString>,
+}
+
+impl Effects {
+    pub fn encode(&self) -> String {
+        let mut words = format!(
+            " {} {} {}",
+            self.has_locked, self.has_seeded, self.has_missed_cursor
+        );
+        for cursor in &self.cursors {
+            words.push(' ');
+            escape(cursor, &mut words);
+        }
+        words
+    }
+
+    /// Parses a value of [`EFFECTS`].
+    pub fn parse(answer: &str) -> Option<Effects> {
+        let mut words = answer.split(' ').skip(1);
+        Some(Effects {
+            has_locked: words.next()?.parse().ok()?,
+            has_seeded: words.next()?.parse().ok()?,
+            has_missed_cursor: words.next()?.parse().ok()?,
+            cursors: words.map(unescape).collect::<Option<_>>()?,
+        })
+    }
+}
+
 /// The end of a transaction on the writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Outcome {
     pub is_committed: bool,
     pub has_written: bool,
-    /// Everything that the transaction has written or seen is below this.
+    /// Everything that the transaction has written or seen is below this. It is durable, or on its way to the nodes.
     pub durable_end: Lsn,
 }
 

@@ -7,7 +7,8 @@ use std::ffi::{CStr, CString};
 
 use pgrx::PgSqlErrorCode;
 
-use super::{replay, statement, upstream};
+use super::refusal::{self, refuse};
+use super::{replay, session, statement};
 use crate::pg::forward::backend::{self, Subtransaction};
 use crate::pg::forward::commands::ModeChange;
 use crate::pg::forward::needs::Need;
@@ -27,11 +28,13 @@ struct Modes {
 thread_local! {
     /// The modes of this transaction, from its first statement on.
     static MODES: Cell<Option<Modes>> = const { Cell::new(None) };
-    /// The modes of the last one, for AND CHAIN.
-    static LAST_MODES: Cell<Option<Modes>> = const { Cell::new(None) };
-    static IS_CHAINED: Cell<bool> = const { Cell::new(false) };
+    /// The modes with which it began. An error undoes later changes, so AND CHAIN then continues with these.
+    static FIRST_MODES: Cell<Option<Modes>> = const { Cell::new(None) };
+    /// After AND CHAIN, whether the chain continues with a commit or with a rollback.
+    static CHAINS_AT_COMMIT: Cell<Option<bool>> = const { Cell::new(None) };
     static IS_MOVED: Cell<bool> = const { Cell::new(false) };
     static HAS_READ_HERE: Cell<bool> = const { Cell::new(false) };
+    static HAS_READ_CLOCK: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether this is a replica's session that has ever had forwarding on. Otherwise the hooks do nothing.
@@ -58,10 +61,22 @@ pub fn note_local_read() {
     HAS_READ_HERE.set(true);
 }
 
+/// Notes that the transaction may have used `now()` on this replica.
+pub fn note_clock_read() {
+    HAS_READ_CLOCK.set(true);
+}
+
+pub(super) fn has_read_clock() -> bool {
+    HAS_READ_CLOCK.get()
+}
+
 /// Fixes the transaction's modes, before a statement can change their defaults.
 pub fn begin_statement() {
-    MODES.set(Some(modes()));
-    statement::note_string_syntax();
+    if MODES.get().is_none() {
+        MODES.set(Some(modes()));
+        FIRST_MODES.set(MODES.get());
+    }
+    statement::note_syntax();
 }
 
 fn modes() -> Modes {
@@ -81,7 +96,7 @@ pub fn is_serializable() -> bool {
 
 /// Applies the part of BEGIN or SET TRANSACTION that PostgreSQL does not see, with the checks of variable.c 15.18.
 pub fn change_modes(change: ModeChange) {
-    let refuse = |message: &str| {
+    let reject = |message: &str| {
         report::error(
             PgSqlErrorCode::ERRCODE_ACTIVE_SQL_TRANSACTION,
             message,
@@ -92,10 +107,10 @@ pub fn change_modes(change: ModeChange) {
     match change.is_serializable {
         Some(is_wanted) if is_wanted == is_serializable() => {}
         Some(_) if backend::has_taken_snapshot() => {
-            refuse("SET TRANSACTION ISOLATION LEVEL must be called before any query")
+            reject("SET TRANSACTION ISOLATION LEVEL must be called before any query")
         }
         Some(_) if is_nested => {
-            refuse("SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction")
+            reject("SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction")
         }
         _ => {}
     }
@@ -103,10 +118,10 @@ pub fn change_modes(change: ModeChange) {
     match (change.is_read_only, is_read_only()) {
         (Some(true), false) => modes.read_only_in = Some(Subtransaction::current()),
         (Some(false), true) if is_nested => {
-            refuse("cannot set transaction read-write mode inside a read-only transaction")
+            reject("cannot set transaction read-write mode inside a read-only transaction")
         }
         (Some(false), true) if backend::has_taken_snapshot() => {
-            refuse("transaction read-write mode must be set before any query")
+            reject("transaction read-write mode must be set before any query")
         }
         (Some(false), true) => modes.read_only_in = None,
         _ => {}
@@ -129,24 +144,27 @@ pub(super) fn modes_as_settings() -> [(&'static CStr, CString); 3] {
 }
 
 /// Makes the next transaction inherit the modes of the one that is about to end, or that an error has already ended.
-pub fn chain() {
-    if backend::has_failed() && MODES.get().is_none() {
-        MODES.set(LAST_MODES.get());
+/// A commit that fails ends the chain.
+pub fn chain(is_commit: bool) {
+    if MODES.get().is_none() {
+        MODES.set(FIRST_MODES.get());
     } else {
-        IS_CHAINED.set(true);
+        CHAINS_AT_COMMIT.set(Some(is_commit));
     }
 }
 
-pub fn end_transaction() {
+pub fn end_transaction(is_committed: bool) {
+    refusal::forget();
+    HAS_READ_CLOCK.set(false);
     HAS_READ_HERE.set(false);
     IS_MOVED.set(false);
     let modes = MODES.take().map(|modes| Modes {
         read_only_in: modes.read_only_in.filter(|level| *level == Subtransaction::TOP),
         ..modes
     });
-    LAST_MODES.set(modes);
-    if IS_CHAINED.take() {
+    if CHAINS_AT_COMMIT.take() == Some(is_committed) {
         MODES.set(modes);
+        FIRST_MODES.set(modes);
     }
 }
 
@@ -155,6 +173,12 @@ pub fn runs_on_writer(need: Need) -> bool {
     if is_moved() || !is_on() {
         return is_moved();
     }
+    let need = match need {
+        Need::Seed if session::is_seeded() => Need::Function,
+        Need::Companion if session::has_companion() => Need::Function,
+        Need::Seed | Need::Companion => Need::None,
+        other => other,
+    };
     if !backend::has_one_snapshot() {
         // A write in a read-only transaction gets PostgreSQL's own error here.
         return replay::is_behind() || need == Need::Function || need == Need::Write && !is_read_only();
@@ -166,17 +190,4 @@ pub fn runs_on_writer(need: Need) -> bool {
         refuse("a transaction that already has a snapshot of this replica");
     }
     !HAS_READ_HERE.get()
-}
-
-/// Raises the error for something that forwarding cannot do as PostgreSQL would.
-pub fn refuse(what: &str) -> ! {
-    let hint = match upstream::address() {
-        Some(address) => format!("Connect to the writer, at {address}."),
-        None => "Connect to the writer.".to_owned(),
-    };
-    report::error(
-        PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
-        format!("write forwarding does not support {what}"),
-        |report| report.set_hint(hint),
-    )
 }

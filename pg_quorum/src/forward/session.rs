@@ -10,14 +10,15 @@ use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use super::companion::{Companion, Failure, Wait};
 use super::mirror::{self, Mirror};
-use super::protocol::{self, Call, Outcome};
+use super::protocol::{self, Call, Effects, Outcome};
+use super::refusal::refuse;
 use super::statement::Statement;
 use super::{replay, routing};
-use crate::pg::forward::backend;
 use crate::pg::forward::commands::ModeChange;
 use crate::pg::forward::remote_report::RemoteReport;
 use crate::pg::forward::settings::{self, Scope, Setting};
-use crate::pg::forward::values::Rows;
+use crate::pg::forward::values::{self, Rows};
+use crate::pg::forward::{backend, cursors};
 use crate::pg::report;
 use crate::pg::session::interrupts;
 
@@ -38,6 +39,9 @@ struct Session {
     sent_settings: Option<Vec<Setting>>,
     /// The last value of [`protocol::CHANGES`] that has been handled.
     seen_changes: String,
+    /// The effects of the last statement.
+    effects: Effects,
+    is_seeded: bool,
 }
 
 thread_local! {
@@ -96,8 +100,41 @@ pub fn executed() -> u64 {
     EXECUTED.get()
 }
 
-fn has_companion() -> bool {
+pub fn has_companion() -> bool {
     with_session(|_| ()).is_some()
+}
+
+/// Whether the session has set the seed of `random()`.
+pub(super) fn is_seeded() -> bool {
+    with_session(|session| session.is_seeded) == Some(true)
+}
+
+/// Ends the session if another server has become the writer. Called before a query runs here, because the client may take its
+/// success as proof that it still has its locks.
+pub fn confirm_writer() {
+    if let Some(Err(failure)) = with_session(|session| session.companion.confirm()) {
+        let message = error_or_end(failure).message();
+        report::error(PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW, message, |report| {
+            report
+        });
+    }
+}
+
+/// Refuses the last statement, which has done more on the writer than PostgreSQL would have. A rollback undoes that, except for
+/// a session's advisory locks.
+pub fn refuse_afterwards(what: &str) -> ! {
+    if with_session(|session| session.effects.has_locked) != Some(true) {
+        refuse(what);
+    }
+    report::fatal(
+        PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+        format!("terminating connection because write forwarding does not support {what}"),
+        |report| {
+            report
+                .set_detail("The query may have taken advisory locks for rows that were not fetched.")
+                .set_hint("Fetch all rows together, add LIMIT, or connect to the writer.")
+        },
+    )
 }
 
 /// Ends the session if it has lost its companion. Called before each of the client's statements.
@@ -116,17 +153,16 @@ pub fn check_companion() {
 /// The writer's error, which the caller must raise.
 pub fn execute(statement: &Statement, rows: &mut Rows) -> Result<u64, RemoteReport> {
     if rows.has_records() {
-        routing::refuse("result columns of type record");
+        refuse("result columns of type record");
     }
     if !rows.is_binary() && !backend::has_exact_text() {
-        routing::refuse(
-            "columns without a binary form, unless DateStyle is ISO and extra_float_digits is positive",
-        );
+        refuse("columns without a binary form, unless DateStyle is ISO and extra_float_digits is positive");
     }
     if statement.may_be_misread() {
-        routing::refuse(
-            "a backslash in a statement that may be older than a change of standard_conforming_strings",
-        );
+        refuse("a backslash in a statement that may be older than a change of standard_conforming_strings");
+    }
+    if statement.parameters.iter().any(values::has_nested_xml) {
+        refuse("parameters with XML in an array or a row");
     }
     check_companion();
     EXECUTED.set(EXECUTED.get() + 1);
@@ -138,8 +174,15 @@ pub fn execute(statement: &Statement, rows: &mut Rows) -> Result<u64, RemoteRepo
     settings::unlimit_lock_waits();
     let count = with_session(|session| {
         let before = session.catch_up();
+        let earlier = session.companion.answer(protocol::EFFECTS);
         let count = session.companion.execute(&before, statement, rows)?;
+        let answer = session.companion.answer(protocol::EFFECTS);
+        session.effects = Effects::parse(&answer)
+            .filter(|_| answer != earlier)
+            .unwrap_or_default();
+        session.is_seeded |= session.effects.has_seeded;
         session.take_changes().iter().for_each(apply);
+        check_cursors(session.effects.has_missed_cursor, &session.effects.cursors);
         Ok(count)
     });
     limit_lock_waits();
@@ -147,9 +190,21 @@ pub fn execute(statement: &Statement, rows: &mut Rows) -> Result<u64, RemoteRepo
         .expect("forwarded statements are not nested")
         .map_err(|failure| {
             let mut error = error_or_end(failure);
+            check_cursors(error.has_code("34000"), &[]);
             error.position = statement.position_in_message(error.position);
             error
         })
+}
+
+/// Each server knows only its own cursors, and numbers its unnamed ones from 1.
+fn check_cursors(has_missed_one: bool, of_companion: &[CString]) {
+    let own = cursors::open();
+    if has_missed_one && !own.is_empty() {
+        refuse("the use of a cursor that was opened before the transaction moved to the writer");
+    }
+    if of_companion.iter().any(|name| own.contains(name)) {
+        refuse("a cursor with the name of one that was opened before the transaction moved to the writer");
+    }
 }
 
 /// Parsing a statement waits for the exclusive locks that this replica has replayed. Their owner on the writer may wait for the
@@ -172,7 +227,7 @@ fn apply(change: &Setting) {
     }
 }
 
-/// Runs a DISCARD in the companion, if there is one.
+/// Runs a DISCARD or CLOSE ALL in the companion, if there is one.
 ///
 /// # Errors
 /// As for [`execute`].
@@ -332,6 +387,8 @@ impl Session {
             released: None,
             sent_settings: None,
             seen_changes: String::new(),
+            effects: Effects::default(),
+            is_seeded: false,
         };
         // The role may have got settings since this session's login. They are now mirrored, and so replaced.
         session.take_changes();
@@ -361,6 +418,9 @@ impl Session {
             commands.push(sql(format!(
                 "BEGIN ISOLATION LEVEL {isolation}, READ WRITE, {deferrable}DEFERRABLE"
             )));
+            if routing::has_read_clock() && !self.companion.answer(protocol::HAS_CLOCK).is_empty() {
+                commands.push(Call::Clock(backend::transaction_start()).to_sql());
+            }
         }
         commands.extend(
             self.released

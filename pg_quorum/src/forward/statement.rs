@@ -1,18 +1,37 @@
 //! The text of one statement, cut out of the client's message.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, CString, c_int};
 
-use crate::pg::forward::backend;
 use crate::pg::forward::libpq::Parameter;
+use crate::pg::forward::{backend, settings};
+
+/// The settings that decide which value a literal has.
+const LITERAL_SETTINGS: [&CStr; 6] = [
+    c"DateStyle",
+    c"IntervalStyle",
+    c"TimeZone",
+    c"timezone_abbreviations",
+    c"lc_monetary",
+    c"array_nulls",
+];
 
 thread_local! {
     /// Whether statements have run with `standard_conforming_strings` off, and with it on.
     static STRING_SYNTAXES: Cell<[bool; 2]> = const { Cell::new([false; 2]) };
+    /// The values of [`LITERAL_SETTINGS`] at the first statement, and whether a later one had others.
+    static FIRST_VALUES: RefCell<Option<[Option<CString>; 6]>> = const { RefCell::new(None) };
+    static HAVE_VALUES_CHANGED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Notes the syntax of strings. Called before each of the client's statements.
-pub(super) fn note_string_syntax() {
+/// Notes how strings and literals are read. Called before each of the client's statements.
+pub(super) fn note_syntax() {
+    if !HAVE_VALUES_CHANGED.get() {
+        let values = LITERAL_SETTINGS.map(settings::get);
+        let differs =
+            FIRST_VALUES.with_borrow_mut(|first| *first.get_or_insert_with(|| values.clone()) != values);
+        HAVE_VALUES_CHANGED.set(differs);
+    }
     let mut seen = STRING_SYNTAXES.get();
     seen[usize::from(backend::has_standard_strings())] = true;
     STRING_SYNTAXES.set(seen);
@@ -48,6 +67,12 @@ impl Statement {
         STRING_SYNTAXES.get() == [true; 2]
             && (self.offset != Some(0) || backend::runs_named_statement())
             && self.text.to_bytes().contains(&b'\\')
+    }
+
+    /// Whether the text has a literal, and the session has changed a setting on which its value may depend.
+    pub fn has_doubtful_literal(&self) -> bool {
+        let opens_literal = |pair: &[u8]| pair[0] == b'\'' || (pair[0] == b'$' && !pair[1].is_ascii_digit());
+        HAVE_VALUES_CHANGED.get() && self.text.to_bytes().windows(2).any(opens_literal)
     }
 
     /// Converts a position in this statement to one in the client's message. Zero means none.

@@ -26,6 +26,12 @@ pub fn address() -> Option<Address> {
     Some(Address { host, port })
 }
 
+/// Whether a replica is taking the volume over.
+pub fn is_claimed() -> bool {
+    let servers = shared::state().succession.servers();
+    servers.iter().any(|server| server.claim.is_some())
+}
+
 /// Whether this replica replays the log that a server of this volume writes.
 pub fn is_acceptable(volume: &str) -> bool {
     shared::state().is_writers_volume(volume)

@@ -1,6 +1,7 @@
 //! The companion's side, on the writer.
 //!
-//! Any client may make its session a companion. That gives it no rights: it only gains the refusals, and takes one of the places.
+//! Any client may make its session a companion. That gives it no rights: it only gains the refusals, takes one of the places, and can
+//! shift `now()` about as far as it could by an early BEGIN.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -11,16 +12,22 @@ use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::Oid;
 
 use super::mirror::{self, Mirror};
-use super::protocol::{self, Call, Outcome};
-use super::routing;
-use crate::pg::forward::backend;
+use super::protocol::{self, Call, Effects, Outcome};
+use super::refusal::{self, refuse};
 use crate::pg::forward::commands::Command;
 use crate::pg::forward::settings::{self, Scope, Setting};
+use crate::pg::forward::{backend, cursors};
 use crate::pg::report;
+use crate::pg::xlog::wal;
 use crate::settings::forwarding;
 use crate::shared;
 
+/// How far the replica's `now()` may be before the companion's login, and after the companion's own `now()`, in microseconds.
+const CLOCK_BEHIND_US: i64 = 300_000_000;
+const CLOCK_AHEAD_US: i64 = 5_000_000;
+
 thread_local! {
+    static EFFECTS: RefCell<Effects> = RefCell::default();
     static IS_COMPANION: Cell<bool> = const { Cell::new(false) };
     static SERIAL: Cell<u64> = const { Cell::new(0) };
     static MIRROR: RefCell<Mirror> = RefCell::new(Mirror::new());
@@ -36,7 +43,36 @@ pub fn is_companion() -> bool {
 
 fn answer(name: &CStr, words: &str) {
     SERIAL.set(SERIAL.get() + 1);
-    backend::send_status(name, &format!("{}{words}", SERIAL.get()));
+    for (name, value) in protocol::split_answer(name, SERIAL.get(), words) {
+        backend::send_status(&name, &value);
+    }
+}
+
+/// Notes an effect of the user's code, for the next report.
+pub fn note_effect(note: impl FnOnce(&mut Effects)) {
+    EFFECTS.with_borrow_mut(note);
+}
+
+fn report_effects() {
+    let effects = Effects {
+        cursors: cursors::open(),
+        ..EFFECTS.take()
+    };
+    note_effect(|next| next.has_locked = effects.has_locked);
+    if effects != Effects::default() {
+        answer(protocol::EFFECTS, &effects.encode());
+    }
+}
+
+fn set_clock(start: i64) {
+    let plausible =
+        backend::session_start() - CLOCK_BEHIND_US..=backend::transaction_start() + CLOCK_AHEAD_US;
+    if !plausible.contains(&start) && !backend::has_logged_in_as_superuser() {
+        refuse(
+            "a transaction whose now() is minutes before its session's first write, or ahead of the writer's clock",
+        );
+    }
+    backend::set_transaction_start(start);
 }
 
 /// Handles the value of a `SET` of [`protocol::CALL`].
@@ -47,7 +83,11 @@ pub fn handle(value: &str) {
         }
         Some(Call::Apply(settings)) if is_companion() => apply(&settings),
         Some(Call::Defaults(settings)) if is_companion() => set_defaults(&settings),
-        Some(Call::Report) if is_companion() => report_changes(),
+        Some(Call::Clock(start)) if is_companion() => set_clock(start),
+        Some(Call::Report) if is_companion() => {
+            report_changes();
+            report_effects();
+        }
         _ => report::error(
             PgSqlErrorCode::ERRCODE_CANT_CHANGE_RUNTIME_PARAM,
             "parameter \"pg_quorum.companion\" is reserved for write forwarding",
@@ -92,6 +132,7 @@ fn open(role: Oid, database: Oid) {
     ] {
         settings::set(name, value, mirror::SERVER, Scope::Default);
     }
+    answer(protocol::HAS_CLOCK, "");
     answer(protocol::VOLUME, &format!(" {}", state.volume.get()));
     answer(
         protocol::CHANGES,
@@ -140,11 +181,12 @@ fn read_settings() -> Vec<Setting> {
 
 /// Sends the settings that the user's code has changed. Also called before a commit, for those of deferred triggers.
 pub fn report_changes() {
+    refusal::repeat();
     let Some(known) = KNOWN.take() else {
         return;
     };
     if settings::is_changed(c"client_encoding") {
-        routing::refuse("a change of client_encoding by a function");
+        refuse("a change of client_encoding by a function");
     }
     let now = read_settings();
     let is_new = |setting: &&Setting| !known.contains(setting) && settings::is_changed(&setting.name);
@@ -152,7 +194,7 @@ pub fn report_changes() {
     for change in &changes {
         // The replica would get only the second value.
         if settings::is_masked(&change.name) && !WAS_SET.with_borrow(|names| names.contains(&change.name)) {
-            routing::refuse("SET and SET LOCAL of the same parameter in one statement");
+            refuse("SET and SET LOCAL of the same parameter in one statement");
         }
         if change.scope == Scope::Session {
             WAS_SET.with_borrow_mut(|names| names.insert(change.name.clone()));
@@ -166,14 +208,25 @@ pub fn report_changes() {
 
 /// Tells the replica how the transaction has ended. A commit is durable by now.
 pub fn report_outcome(is_committed: bool) {
+    if backend::is_exiting() {
+        return;
+    }
     KNOWN.set(None);
     WAS_SET.take();
+    // A rollback does not undo the seed.
+    let has_seeded = EFFECTS.take().has_seeded;
+    note_effect(|next| next.has_seeded = has_seeded);
     let commit_end = backend::commit_end().filter(|_| is_committed);
-    let durable_end = shared::state().vdl();
+    // An asynchronous commit is visible before it is durable, and a lock that its session has released tells nothing of it.
+    let durable_end = commit_end.unwrap_or_else(|| {
+        let end = wal::inserted_end();
+        wal::ensure_written(end);
+        end
+    });
     let outcome = Outcome {
         is_committed,
         has_written: commit_end.is_some(),
-        durable_end: commit_end.map_or(durable_end, |end| end.max(durable_end)),
+        durable_end: durable_end.max(shared::state().vdl()),
     };
     answer(protocol::OUTCOME, &outcome.encode());
 }
@@ -181,11 +234,13 @@ pub fn report_outcome(is_committed: bool) {
 /// Refuses a command of the user's code whose effect the replica's session would not see. `name` returns the command's name.
 pub fn check(command: Command, name: impl FnOnce() -> String) {
     match command {
-        Command::Unsupported | Command::OfServer => routing::refuse(&name()),
+        Command::Unsupported | Command::OfServer => refuse(&name()),
         // The replica would replay this lock, and the session's next statement would wait for it for ever.
         Command::Lock {
             is_access_exclusive: true,
-        } => routing::refuse("LOCK in ACCESS EXCLUSIVE mode"),
+        } => refuse("LOCK in ACCESS EXCLUSIVE mode"),
+        Command::HeldCursor => refuse("DECLARE WITH HOLD in a function"),
+        Command::Seed => note_effect(|effects| effects.has_seeded = true),
         _ => {}
     }
 }

@@ -11,9 +11,11 @@ use std::time::{Duration, Instant};
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_guard, pg_sys};
 
 use super::{activity, gateway};
+use crate::forward::login;
 use crate::os::clock::{self, Tick};
 use crate::pg::process::listeners;
 use crate::pg::report;
+use crate::pg::session::connection::Connection;
 use crate::pg::session::interrupts;
 use crate::settings;
 use crate::shared::{self, SharedState};
@@ -27,8 +29,10 @@ unsafe extern "C" {
 
 static NEXT_AUTHENTICATION: OnceLock<AuthenticationHook> = OnceLock::new();
 
-/// How long to wait for the renewal of a lease, so that a short stall causes no errors, and how often to check.
-const RENEWAL_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a login waits for the renewal of a lease. Its driver may know another host.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stall of the nodes makes statements wait, before they fail, and how often to check.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RENEWAL_POLL: Duration = Duration::from_millis(2);
 
 /// Adds the hook to its chain. Called in `_PG_init`.
@@ -57,10 +61,13 @@ unsafe extern "C-unwind" fn after_authentication(port: *mut pg_sys::Port, status
 #[pg_guard]
 unsafe extern "C-unwind" fn admit_connection(is_local: bool) {
     super::wal_sender::register();
+    if let Some(connection) = Connection::current() {
+        login::complete(connection, gateway::header().map(|header| header.is_reader));
+    }
     let shared = shared::state();
     refuse_if_changing_role(shared);
     if !is_local {
-        refuse_if_outdated(shared, PgLogLevel::FATAL);
+        refuse_if_outdated(shared, PgLogLevel::FATAL, LOGIN_TIMEOUT);
         if !activity::try_log_in(gateway::header()) {
             report::fatal(
                 PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
@@ -103,7 +110,8 @@ pub fn is_in_doubt(shared: &SharedState) -> bool {
 pub unsafe extern "C-unwind" fn admit_statement() {
     if let Some(shared) = shared::try_state() {
         refuse_if_changing_role(shared);
-        refuse_if_outdated(shared, PgLogLevel::ERROR);
+        let rest = STALL_TIMEOUT.saturating_sub(Duration::from_secs(silence_s(shared)));
+        refuse_if_outdated(shared, PgLogLevel::ERROR, rest);
     }
 }
 
@@ -120,14 +128,14 @@ fn refuse_if_changing_role(shared: &SharedState) {
 }
 
 /// Refuses if another server may own the volume by now, and this one could not learn of it.
-fn refuse_if_outdated(shared: &SharedState, level: PgLogLevel) {
+fn refuse_if_outdated(shared: &SharedState, level: PgLogLevel, timeout: Duration) {
     let Some(patience) = settings::stale_reads_timeout() else {
         return;
     };
     let silence = silence_s(shared);
     let problem = if silence >= patience.as_secs() {
         format!("has answered for {silence} s")
-    } else if !wait_for_lease(shared) {
+    } else if !wait_for_lease(shared, timeout.min(patience)) {
         "has renewed the writer's lease".to_owned()
     } else {
         return;
@@ -146,13 +154,13 @@ fn refuse_if_outdated(shared: &SharedState, level: PgLogLevel) {
     )
 }
 
-/// Waits a moment if the lease is in doubt. Returns false if it still is.
-fn wait_for_lease(shared: &SharedState) -> bool {
+/// Waits while the lease is in doubt. Returns false if it still is.
+fn wait_for_lease(shared: &SharedState, timeout: Duration) -> bool {
     let began = Instant::now();
     while shared.succession.is_lease_in_doubt() {
         refuse_if_changing_role(shared);
         interrupts::leave();
-        if began.elapsed() >= RENEWAL_PATIENCE {
+        if began.elapsed() >= timeout {
             return false;
         }
         std::thread::sleep(RENEWAL_POLL);

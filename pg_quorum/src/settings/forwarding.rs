@@ -9,6 +9,8 @@ use crate::pg::forward::{backend, plans};
 
 static WRITES: GucSetting<bool> = GucSetting::<bool>::new(false);
 static CONNINFO: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
+static COMPANION_LOGIN: GucSetting<bool> = GucSetting::<bool>::new(false);
+static WRITABLE_READERS: GucSetting<bool> = GucSetting::<bool>::new(false);
 static WAIT_MS: GucSetting<i32> = GucSetting::<i32>::new(1000);
 static MAX_COMPANIONS: GucSetting<i32> = GucSetting::<i32>::new(-1);
 
@@ -29,6 +31,22 @@ pub(super) fn define() {
         &CONNINFO,
         GucContext::Sighup,
         GucFlags::SUPERUSER_ONLY,
+    );
+    GucRegistry::define_bool_guc(
+        c"pg_quorum.companion_login",
+        c"Lets replicas forward writes for any user, with the password of one role.",
+        c"The supervisor turns it on for its computes. Whoever has that password can log in as any role.",
+        &COMPANION_LOGIN,
+        GucContext::Sighup,
+        GucFlags::default(),
+    );
+    GucRegistry::define_bool_guc(
+        c"pg_quorum.writable_readers",
+        c"Lets the clients of a gateway's reader URI write.",
+        c"Their sessions begin with pg_quorum.forward_writes, and without default_transaction_read_only.",
+        &WRITABLE_READERS,
+        GucContext::Sighup,
+        GucFlags::default(),
     );
     GucRegistry::define_int_guc(
         c"pg_quorum.forward_wait",
@@ -54,6 +72,14 @@ pub(super) fn define() {
 
 pub fn is_on() -> bool {
     WRITES.get()
+}
+
+pub fn has_companion_login() -> bool {
+    COMPANION_LOGIN.get()
+}
+
+pub fn are_readers_writable() -> bool {
+    WRITABLE_READERS.get()
 }
 
 pub fn conninfo() -> CString {

@@ -1,7 +1,7 @@
 //! The rules that admit agent and replicas, in front of the user's. They are saved in the volume with the others, so they must be
 //! harmless on a server that is run by hand: none of them is `trust`.
 
-use pgdata::configuration::{HBA, IDENT};
+use pgdata::configuration::{COMPANION_ROLE, HBA, IDENT};
 
 pub const REPLICATION_ROLE: &str = "quorum_replica";
 pub const DEFAULT_HBA: &str = "host all all all scram-sha-256\nhost replication all all scram-sha-256\n";
@@ -20,7 +20,8 @@ impl Login<'_> {
         let own = match file {
             HBA => format!(
                 "local all {superuser} peer map=quorum_agent {MARK}\n\
-                 host replication {REPLICATION_ROLE} all scram-sha-256 {MARK}\n"
+                 host replication {REPLICATION_ROLE} all scram-sha-256 {MARK}\n\
+                 host all {COMPANION_ROLE} all scram-sha-256 {MARK}\n"
             ),
             _ => format!("quorum_agent {account} {superuser} {MARK}\n"),
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::{ClientConfig, Timeouts, Transport};
-use pgdata::configuration::{is_local_parameter, line};
+use pgdata::configuration::{COMPANION_ROLE, is_local_parameter, line};
 use postgres_protocol::escape::escape_identifier;
 use tls::{Tls, TlsFiles};
 use token::TokenFile;
@@ -36,7 +36,8 @@ pub fn write_local_files(spec: &Spec, placement: &Placement) -> Result<()> {
         .replication_password
         .replace('\\', r"\\")
         .replace(':', r"\:");
-    write(PASSWORD, &format!("*:*:*:{REPLICATION_ROLE}:{password}\n"))?;
+    let lines = [REPLICATION_ROLE, COMPANION_ROLE].map(|role| format!("*:*:*:{role}:{password}\n"));
+    write(PASSWORD, &lines.concat())?;
     if let Some(nodes) = &credentials.node_credentials {
         write(AUTHORITY, &nodes.authority)?;
         write(CLIENT_PAIR, &joined(&nodes.client))?;
@@ -68,9 +69,8 @@ fn settings(spec: &Spec, placement: &Placement) -> String {
             .map(|role| escape_identifier(role)),
     );
     // The extension puts in the writer's address. The one here is tried when that fails, and must lead nowhere.
-    let conninfo = format!(
-        "host=/nonexistent user={REPLICATION_ROLE} passfile=../{PASSWORD} sslmode=require gssencmode=disable"
-    );
+    let login = format!("passfile=../{PASSWORD} sslmode=require gssencmode=disable");
+    let conninfo = format!("host=/nonexistent user={REPLICATION_ROLE} {login}");
     let settings = [
         ("shared_preload_libraries", "pg_quorum"),
         ("cluster_name", &spec.name),
@@ -83,6 +83,8 @@ fn settings(spec: &Spec, placement: &Placement) -> String {
         ("primary_conninfo", &conninfo),
         ("restore_command", &restore_command(spec, &placement.quorumctl)),
         ("wal_retrieve_retry_interval", "1s"),
+        ("pg_quorum.companion_login", "on"),
+        ("pg_quorum.forward_conninfo", &login),
         ("pg_quorum.hibernate_cache", "on"),
         ("pg_quorum.nodes", &spec.credentials.nodes.join(",")),
         ("pg_quorum.volume", &spec.volume.to_string()),

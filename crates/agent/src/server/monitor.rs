@@ -286,7 +286,7 @@ impl<'a> Observer<'a> {
             let logged = logged_limits()?;
             self.status.update(|report| report.logged_limits = logged);
         } else {
-            roles::ensure_replication_role(&self.session, &spec.credentials.replication_password).await?;
+            roles::ensure_replica_roles(&self.session, &spec.credentials.replication_password).await?;
         }
         Ok(())
     }

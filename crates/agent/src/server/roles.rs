@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use api::Problem;
+use pgdata::configuration::COMPANION_ROLE;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::{md5, scram_sha_256};
 
@@ -46,16 +47,25 @@ pub async fn set_password(session: &Session, role: &str, password: &str, create:
     Ok(())
 }
 
-/// Creates or repairs the replicas' role. A branch has it with the password of its original.
-///
+/// Creates or repairs the roles with which replicas stream and forward writes. A branch has them with the password of its original.
+pub async fn ensure_replica_roles(session: &Session, password: &str) -> Result<()> {
+    ensure_role(session, REPLICATION_ROLE, true, password).await?;
+    ensure_role(session, COMPANION_ROLE, false, password).await
+}
+
 /// A verifier has a random salt, so the role's comment records which password it is for. The password is too long to be guessed.
-pub async fn ensure_replication_role(session: &Session, password: &str) -> Result<()> {
+async fn ensure_role(session: &Session, role: &str, replicates: bool, password: &str) -> Result<()> {
+    let right = if replicates {
+        "REPLICATION"
+    } else {
+        "NOREPLICATION"
+    };
     let comment =
         |verifier: &str| format!("Managed by quorum-agent ({})", md5(password.as_bytes(), verifier));
     let query = format!(
-        "SELECT rolpassword, description, rolcanlogin AND rolreplication AND coalesce(rolvaliduntil > now(), true)
+        "SELECT rolpassword, description, rolcanlogin AND rolreplication = {replicates} AND coalesce(rolvaliduntil > now(), true)
          FROM pg_authid a LEFT JOIN pg_shdescription ON objoid = a.oid AND classoid = a.tableoid
-         WHERE rolname = '{REPLICATION_ROLE}'"
+         WHERE rolname = '{role}'"
     );
     let verb = match session.rows(&query).await?.pop() {
         Some([verifier, found, is_usable]) if found == comment(&verifier) && is_usable == "t" => {
@@ -66,8 +76,8 @@ pub async fn ensure_replication_role(session: &Session, password: &str) -> Resul
     };
     let verifier = scram_sha_256(password.as_bytes());
     let command = format!(
-        "{verb} ROLE {REPLICATION_ROLE} LOGIN REPLICATION PASSWORD {} VALID UNTIL 'infinity';
-         COMMENT ON ROLE {REPLICATION_ROLE} IS {}",
+        "{verb} ROLE {role} LOGIN {right} PASSWORD {} VALID UNTIL 'infinity';
+         COMMENT ON ROLE {role} IS {}",
         escape_literal(&verifier),
         escape_literal(&comment(&verifier)),
     );

@@ -141,7 +141,7 @@ impl Session {
     pub async fn await_lease(&self) {
         // A writer without a quorum is still the writer.
         let _ = self
-            .execute("SET LOCAL pg_quorum.stale_reads_timeout = '1h'; SELECT")
+            .execute("SET LOCAL pg_quorum.stale_reads_timeout = '1s'; SELECT")
             .await;
     }
 

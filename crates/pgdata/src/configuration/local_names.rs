@@ -1,6 +1,6 @@
 //! The parameters that describe a server's machine or role, and so never go to the volume.
 
-const NAMES: [&str; 29] = [
+const NAMES: [&str; 30] = [
     "cluster_name",
     "dynamic_shared_memory_type",
     "event_source",
@@ -16,6 +16,7 @@ const NAMES: [&str; 29] = [
     "pg_quorum.admission",
     "pg_quorum.advertise_host",
     "pg_quorum.cache_size",
+    "pg_quorum.companion_login",
     "pg_quorum.failover_priority",
     "pg_quorum.follow_writer",
     "pg_quorum.forward_conninfo",

@@ -16,3 +16,9 @@ pub use state::{ConfigurationState, Difference};
 pub use value::{
     AccessRules, Configuration, HBA, IDENT, PRELOAD, Parameters, is_own_library, libraries, line,
 };
+
+/// The role as which replicas authenticate with `pg_quorum.companion_login`. The user's name replaces it in the same memory, so it
+/// has the greatest length that a name can have.
+#[doc(hidden)]
+pub const COMPANION_ROLE: &str = "quorum_companion_that_forwards_the_writes_of_a_replicas_session";
+const _: () = assert!(COMPANION_ROLE.len() == 63);

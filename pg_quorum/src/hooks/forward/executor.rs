@@ -7,11 +7,12 @@ use std::sync::OnceLock;
 use pgrx::pg_guard;
 use pgrx::pg_sys::{self, ObjectAccessType, Oid};
 
-use super::scan;
-use crate::forward::{routing, session};
-use crate::pg::forward::backend;
+use super::{errors, scan};
+use crate::forward::refusal::refuse;
+use crate::forward::{routing, session, writer};
 use crate::pg::forward::needs::{self, Findings, Need};
 use crate::pg::forward::plans::{self, Origin};
+use crate::pg::forward::{backend, cursors};
 
 static NEXT_PLANNER: OnceLock<pg_sys::planner_hook_type> = OnceLock::new();
 static NEXT_START: OnceLock<pg_sys::ExecutorStart_hook_type> = OnceLock::new();
@@ -98,13 +99,21 @@ unsafe extern "C-unwind" fn executor_start(query: *mut pg_sys::QueryDesc, flags:
         .expect("`statements` has registered its hook before");
     // SAFETY: the arguments that this hook was called with.
     unsafe {
-        if !routing::may_forward() {
+        errors::repeat_refusal();
+        if writer::is_companion() {
+            note_cursor();
+        } else if !routing::may_forward() {
             routing::note_local_read();
         } else if flags.cast_unsigned() & pg_sys::EXEC_FLAG_EXPLAIN_ONLY == 0 {
             route(query);
         }
         next(query, flags);
     }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn note_cursor() {
+    cursors::note_active();
 }
 
 /// Replaces the plan of a query that must run on the writer.
@@ -114,30 +123,41 @@ unsafe extern "C-unwind" fn executor_start(query: *mut pg_sys::QueryDesc, flags:
 #[pg_guard]
 unsafe extern "C-unwind" fn route(query: *mut pg_sys::QueryDesc) {
     // SAFETY: guaranteed by the caller.
-    let (origin, need) = unsafe { plans::examine(query) };
+    let ((origin, need), reads_clock) =
+        unsafe { (plans::examine(query), plans::reads_clock((*query).plannedstmt)) };
+    crate::hooks::versions::register_executor_run();
+    cursors::note_active();
     // SAFETY: guaranteed by the caller.
     if unsafe { plans::is_placeholder((*query).plannedstmt) }
         && (origin == Origin::Function || !routing::runs_on_writer(need))
     {
-        routing::refuse("a change of the transaction's modes between the Bind and the Execute of a query");
+        refuse("a change of the transaction's modes between the Bind and the Execute of a query");
     }
     if origin == Origin::Function {
         // With forwarding on, the statement that calls the function has been routed, or is only being planned.
         if !routing::is_on() {
             routing::note_local_read();
+        } else if routing::is_moved() {
+            errors::set_has_read_old_data(true);
         }
         return;
     }
     routing::begin_statement();
     session::check_companion();
     match origin {
-        _ if !routing::runs_on_writer(need) => routing::note_local_read(),
+        _ if !routing::runs_on_writer(need) => {
+            session::confirm_writer();
+            routing::note_local_read();
+            if reads_clock {
+                routing::note_clock_read();
+            }
+        }
         // SAFETY: guaranteed by the caller.
         Origin::Client => unsafe { (*query).plannedstmt = scan::plan((*query).plannedstmt, need) },
         // The writer would run all of them for each.
-        Origin::Rule => routing::refuse("statements that rules rewrite"),
+        Origin::Rule => refuse("statements that rules rewrite"),
         Origin::Command | Origin::Function => {
-            routing::refuse("DECLARE, COPY or EXPLAIN of a query that must run on the writer")
+            refuse("DECLARE, COPY or EXPLAIN of a query that must run on the writer")
         }
     }
 }
@@ -156,8 +176,15 @@ unsafe extern "C-unwind" fn object_access(
         .expect("`utility` has registered its hook before");
     // SAFETY: the arguments that this hook was called with.
     unsafe {
-        if access == ObjectAccessType::OAT_FUNCTION_EXECUTE && routing::may_forward() {
-            check_function(object);
+        if access == ObjectAccessType::OAT_FUNCTION_EXECUTE {
+            if writer::is_companion() {
+                writer::note_effect(|effects| {
+                    effects.has_locked |= needs::is_session_lock_function(object);
+                    effects.has_seeded |= object.to_u32() == pg_sys::F_SETSEED;
+                });
+            } else if routing::may_forward() {
+                check_function(object);
+            }
         }
         next(access, class, object, sub, argument);
     }
@@ -167,11 +194,15 @@ unsafe extern "C-unwind" fn object_access(
 unsafe extern "C-unwind" fn check_function(function: Oid) {
     if routing::is_on() {
         // A lock on this replica would not exclude the sessions that take it on the writer.
-        if needs::is_advisory_lock_function(function) {
-            routing::refuse("advisory locks in a query that runs on the replica");
+        let unlocks_all = function.to_u32() == pg_sys::F_PG_ADVISORY_UNLOCK_ALL;
+        if needs::is_session_lock_function(function)
+            || needs::is_transaction_lock_function(function)
+            || (unlocks_all && session::has_companion())
+        {
+            refuse("advisory locks in a query that runs on the replica");
         }
         if backend::is_outside_statement() && routing::runs_on_writer(Need::None) {
-            routing::refuse("fast-path function calls in a transaction that runs on the writer");
+            refuse("fast-path function calls in a transaction that runs on the writer");
         }
     }
 }

@@ -3,6 +3,7 @@
 //! The hooks have no pgrx guard, and hold nothing that needs dropping. Their work is in guarded functions, which return the
 //! writer's error instead of raising it, so that it keeps all its fields.
 
+mod errors;
 mod executor;
 mod scan;
 mod transactions;
@@ -10,6 +11,7 @@ mod utility;
 
 use std::ptr::null_mut;
 
+pub use errors::repeat_refusal;
 use pgrx::pg_sys::ErrorData;
 pub use scan::note_fetch_count;
 pub use transactions::register as register_transactions;

@@ -9,13 +9,14 @@ use std::ffi::{CStr, c_int};
 use pgrx::pg_guard;
 use pgrx::pg_sys::{self, CmdType, CustomScanState, NodeTag, PlannedStmt, TupleTableSlot};
 
-use super::error_of;
+use super::{error_of, errors};
+use crate::forward::refusal::refuse;
+use crate::forward::session;
 use crate::forward::statement::Statement;
-use crate::forward::{routing, session};
 use crate::pg::forward::needs::Need;
 use crate::pg::forward::plans::{self, new_node};
-use crate::pg::forward::remote_report;
 use crate::pg::forward::values::{self, Rows};
+use crate::pg::forward::{prepared, remote_report};
 
 const NAME: &CStr = c"pg_quorum forwarding";
 
@@ -44,21 +45,18 @@ struct Methods {
 thread_local! {
     /// The number of rows that the current `ExecutorRun` asks for, or zero for all.
     static FETCH_COUNT: Cell<u64> = const { Cell::new(0) };
-    static METHODS: Methods = {
-        crate::hooks::versions::register_executor_run();
-        Methods {
-            plan: pg_sys::CustomScanMethods {
-                CustomName: NAME.as_ptr(),
-                CreateCustomScanState: Some(create_state),
-            },
-            state: pg_sys::CustomExecMethods {
-                CustomName: NAME.as_ptr(),
-                BeginCustomScan: Some(begin),
-                ExecCustomScan: Some(next_row),
-                EndCustomScan: Some(end),
-                ..Default::default()
-            },
-        }
+    static METHODS: Methods = Methods {
+        plan: pg_sys::CustomScanMethods {
+            CustomName: NAME.as_ptr(),
+            CreateCustomScanState: Some(create_state),
+        },
+        state: pg_sys::CustomExecMethods {
+            CustomName: NAME.as_ptr(),
+            BeginCustomScan: Some(begin),
+            ExecCustomScan: Some(next_row),
+            EndCustomScan: Some(end),
+            ..Default::default()
+        },
     };
 }
 
@@ -74,7 +72,7 @@ pub unsafe fn plan(original: *mut PlannedStmt, need: Need) -> *mut PlannedStmt {
     // SAFETY: guaranteed by the caller. The plan is never copied, and the methods live as long as the process.
     unsafe {
         let plan = new_node::<Plan>(NodeTag::T_CustomScan);
-        (*plan).has_effects = need != Need::None;
+        (*plan).has_effects = need >= Need::Function;
         (*plan).executed = session::executed();
         (*plan).scan.methods = METHODS.with(|methods| &raw const methods.plan);
         (*plan).scan.scan.plan.targetlist = plans::null_columns((*(*original).planTree).targetlist);
@@ -131,7 +129,7 @@ unsafe extern "C-unwind" fn run(state: *mut State) -> *mut pg_sys::ErrorData {
         let (executor, has_effects) = (node.state, (*node.plan.cast::<Plan>()).has_effects);
         if (*node.plan.cast::<Plan>()).executed != session::executed() {
             // The query must not see what has been written since its Bind.
-            routing::refuse("other statements between the Bind and the first Execute of a query");
+            refuse("other statements between the Bind and the first Execute of a query");
         }
         let plan = &*(*executor).es_plannedstmt;
         let parameters = values::parameters((*executor).es_param_list_info);
@@ -141,13 +139,19 @@ unsafe extern "C-unwind" fn run(state: *mut State) -> *mut pg_sys::ErrorData {
             plan.stmt_len,
             parameters,
         );
+        if statement.has_doubtful_literal() && prepared::has_other_constants_now() {
+            refuse("a prepared statement whose literals have other values under the present settings");
+        }
+        errors::set_has_read_old_data(false);
         let (mut rows, wanted) = (Rows::new(node.ps_ResultTupleDesc), FETCH_COUNT.get());
         let result = session::execute(&statement, &mut rows).map(|count| {
             if plan.commandType != CmdType::CMD_SELECT {
                 (*executor).es_processed = count;
             } else if has_effects && wanted != 0 && count > wanted {
                 // PostgreSQL would not have produced the other rows yet, and perhaps never.
-                routing::refuse("a partial fetch from a query that locks rows or calls volatile functions");
+                session::refuse_afterwards(
+                    "a partial fetch from a query that locks rows or calls volatile functions",
+                );
             }
         });
         (*state).rows = rows.into_store();

@@ -6,8 +6,8 @@ use std::ptr::null_mut;
 use pgrx::pg_guard;
 use pgrx::pg_sys::{self, ResourceReleasePhase, SubTransactionId, SubXactEvent, XactEvent};
 
-use super::error_of;
-use crate::forward::{replay, routing, session, writer};
+use super::{error_of, errors};
+use crate::forward::{refusal, replay, routing, session, writer};
 use crate::pg::forward::{plans, remote_report};
 
 /// Registers the callbacks. Called in `_PG_init` before all others are registered, because they run in reverse order. So no other
@@ -30,7 +30,7 @@ unsafe extern "C-unwind" fn at_transaction_event(event: XactEvent::Type, _argume
         }
     }
     if [XactEvent::XACT_EVENT_COMMIT, XactEvent::XACT_EVENT_ABORT].contains(&event) {
-        routing::end_transaction();
+        routing::end_transaction(event == XactEvent::XACT_EVENT_COMMIT);
     }
 }
 
@@ -55,7 +55,10 @@ unsafe extern "C-unwind" fn on_replica(event: XactEvent::Type) -> *mut pg_sys::E
     }
     plans::invalidate_placeholders();
     match event {
-        XactEvent::XACT_EVENT_PRE_COMMIT => return error_of(session::commit()),
+        XactEvent::XACT_EVENT_PRE_COMMIT => {
+            refusal::repeat();
+            return error_of(session::commit());
+        }
         XactEvent::XACT_EVENT_COMMIT => session::after_commit(),
         XactEvent::XACT_EVENT_ABORT => session::abort(),
         _ => {}
@@ -77,7 +80,9 @@ unsafe extern "C-unwind" fn at_subtransaction_event(
             _ => {}
         }
     }
-    if routing::may_forward() {
+    if event == SubXactEvent::SUBXACT_EVENT_START_SUB && (writer::is_companion() || routing::may_forward()) {
+        errors::watch();
+    } else if routing::may_forward() {
         // SAFETY: no preconditions.
         unsafe { handle(event) }
     }

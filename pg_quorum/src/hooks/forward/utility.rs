@@ -7,14 +7,15 @@ use std::sync::OnceLock;
 use pgrx::pg_guard;
 use pgrx::pg_sys::{self, ErrorData, NodeTag, PlannedStmt, ProcessUtilityContext};
 
-use super::error_of;
+use super::{error_of, errors};
+use crate::forward::refusal::{self, refuse};
 use crate::forward::statement::Statement;
 use crate::forward::{protocol, replay, routing, session, writer};
 use crate::hooks::xact;
 use crate::pg::forward::commands::{self, Command};
 use crate::pg::forward::needs::Need;
 use crate::pg::forward::values::{self, Rows};
-use crate::pg::forward::{backend, remote_report, settings};
+use crate::pg::forward::{backend, prepared, remote_report, settings};
 
 static NEXT: OnceLock<pg_sys::ProcessUtility_hook_type> = OnceLock::new();
 
@@ -30,8 +31,10 @@ struct Utility {
     text: *const c_char,
     parameters: pg_sys::ParamListInfo,
     receiver: *mut pg_sys::DestReceiver,
-    /// A DISCARD for the companion, after the local one.
+    /// A DISCARD or CLOSE ALL for the companion, after the local one.
     discard: Option<&'static CStr>,
+    /// After AND CHAIN, whether the transaction is about to commit.
+    chain: Option<bool>,
 }
 
 unsafe extern "C-unwind" fn process_utility(
@@ -57,10 +60,15 @@ unsafe extern "C-unwind" fn process_utility(
         parameters,
         receiver,
         discard: None,
+        chain: None,
     };
     // SAFETY: the arguments that this hook was called with. This frame has no guard and nothing to drop.
     unsafe {
         let node = (*statement).utilityStmt;
+        if refusal::is_pending() && backend::has_failed() {
+            refusal::forget();
+        }
+        errors::repeat_refusal();
         if is_clients && (*node).type_ == NodeTag::T_VariableSetStmt && handle_call(node) {
             return;
         }
@@ -121,6 +129,8 @@ unsafe extern "C-unwind" fn route(utility: *mut Utility) -> *mut ErrorData {
     let (utility, node) = unsafe { (&mut *utility, (*(*utility).statement).utilityStmt) };
     // SAFETY: guaranteed by the caller.
     let (command, name) = unsafe { (commands::classify(node), || commands::name_of(node)) };
+    // SAFETY: guaranteed by the caller.
+    unsafe { prepared::note_command(node) };
     session::check_companion();
     if routing::is_moved() {
         settings::unlimit_lock_waits();
@@ -129,8 +139,12 @@ unsafe extern "C-unwind" fn route(utility: *mut Utility) -> *mut ErrorData {
         routing::begin_statement();
     }
     let need = match command {
-        Command::Chain => {
-            routing::chain();
+        Command::Chain { is_commit } => {
+            utility.chain = Some(is_commit && !backend::has_failed());
+            None
+        }
+        Command::CloseAll => {
+            utility.discard = routing::is_moved().then_some(c"CLOSE ALL");
             None
         }
         Command::DiscardAll | Command::DiscardSequences => {
@@ -165,6 +179,7 @@ unsafe extern "C-unwind" fn route(utility: *mut Utility) -> *mut ErrorData {
             values::parameters(utility.parameters),
         );
         let statement = Statement::new(text, statement.stmt_location, statement.stmt_len, parameters);
+        errors::set_has_read_old_data(false);
         let mut rows = Rows::new(pg_sys::UtilityTupleDescriptor(node));
         error_of(session::execute(&statement, &mut rows).map(|_| rows.send_to(utility.receiver)))
     }
@@ -173,7 +188,7 @@ unsafe extern "C-unwind" fn route(utility: *mut Utility) -> *mut ErrorData {
 /// Returns the need of a command that can run on the writer. Raises an error for one that can run on neither server.
 fn need_of(command: Command, name: impl FnOnce() -> String) -> Option<Need> {
     match command {
-        Command::Action => Some(Need::Function),
+        Command::Action | Command::Seed => Some(Need::Function),
         Command::Explain(need) => Some(need),
         Command::Lock { .. } => {
             // SAFETY: a constant text. In recovery, PostgreSQL would raise another error first.
@@ -188,16 +203,16 @@ fn need_of(command: Command, name: impl FnOnce() -> String) -> Option<Need> {
             Some(Need::Function)
         }
         Command::ShowIsolation => routing::is_serializable().then_some(Need::None),
-        Command::RuleAction => routing::refuse("statements that rules rewrite"),
-        Command::ReadsHere if routing::runs_on_writer(Need::None) => routing::refuse(&format!(
+        Command::RuleAction => refuse("statements that rules rewrite"),
+        Command::ReadsHere if routing::runs_on_writer(Need::None) => refuse(&format!(
             "this {} in a transaction that runs on the writer",
             name()
         )),
         Command::ImportSnapshot if routing::runs_on_writer(Need::None) => {
-            routing::refuse("SET TRANSACTION SNAPSHOT in a transaction that runs on the writer")
+            refuse("SET TRANSACTION SNAPSHOT in a transaction that runs on the writer")
         }
         // In a read-only transaction, PostgreSQL's own error is the right one.
-        Command::Unsupported if routing::is_moved() || !routing::is_read_only() => routing::refuse(&name()),
+        Command::Unsupported if routing::is_moved() || !routing::is_read_only() => refuse(&name()),
         _ => None,
     }
 }
@@ -209,7 +224,11 @@ fn need_of(command: Command, name: impl FnOnce() -> String) -> Option<Need> {
 #[pg_guard]
 unsafe extern "C-unwind" fn finish(utility: *const Utility) -> *mut ErrorData {
     // SAFETY: guaranteed by the caller.
-    let result = unsafe { (*utility).discard }.map_or(Ok(()), session::discard);
+    let utility = unsafe { &*utility };
+    if let Some(is_commit) = utility.chain {
+        routing::chain(is_commit);
+    }
+    let result = utility.discard.map_or(Ok(()), session::discard);
     session::limit_lock_waits();
     error_of(result)
 }

@@ -1,4 +1,5 @@
-//! Tells a forwarded query how many rows its client asks for. Before 18, `ExecutorRun` has one more argument.
+//! Tells a forwarded query how many rows its client asks for, and fails a query in which a function has caught a refusal.
+//! Before 18, `ExecutorRun` has one more argument.
 
 use std::sync::OnceLock;
 
@@ -20,7 +21,10 @@ macro_rules! define_hook {
             forward::note_fetch_count(count);
             let next = NEXT.get().copied().flatten().unwrap_or(standard_ExecutorRun);
             // SAFETY: the arguments that this hook was called with.
-            unsafe { next(query, direction, count $(, $last)?) }
+            unsafe {
+                next(query, direction, count $(, $last)?);
+                forward::repeat_refusal();
+            }
         }
     };
 }

@@ -103,6 +103,34 @@ pub fn send_status(name: &CStr, value: &str) {
     }
 }
 
+/// Returns the value of `now()`, in microseconds since 2000.
+pub fn transaction_start() -> i64 {
+    // SAFETY: reads this process's transaction state.
+    unsafe { pg_sys::GetCurrentTransactionStartTimestamp() }
+}
+
+/// Returns the start of the session, in the same unit.
+pub fn session_start() -> i64 {
+    // SAFETY: a plain variable of this process.
+    unsafe { pg_sys::MyStartTimestamp }
+}
+
+/// Replaces the value of `now()`, as a parallel worker does with its leader's (`SetParallelStartTimestamps`, xact.c 15.18).
+pub fn set_transaction_start(start: i64) {
+    // SAFETY: the callee only asserts that this is a worker, and sets two variables of this process.
+    unsafe {
+        let statement_start = pg_sys::GetCurrentStatementStartTimestamp();
+        let own = (&raw mut pg_sys::ParallelWorkerNumber).replace(0);
+        pg_sys::SetParallelStartTimestamps(start, statement_start);
+        pg_sys::ParallelWorkerNumber = own;
+    }
+}
+
+pub fn has_logged_in_as_superuser() -> bool {
+    // SAFETY: a catalog lookup in a transaction.
+    unsafe { pg_sys::superuser_arg(login().0) }
+}
+
 /// Returns the number of open subtransactions.
 pub fn savepoint_depth() -> usize {
     // SAFETY: reads this process's transaction state.

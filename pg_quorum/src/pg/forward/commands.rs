@@ -17,11 +17,15 @@ pub enum Command {
     /// BEGIN, or a SET of the transaction's modes.
     SetModes,
     /// COMMIT AND CHAIN or ROLLBACK AND CHAIN.
-    Chain,
+    Chain {
+        is_commit: bool,
+    },
     ImportSnapshot,
     ShowIsolation,
     /// DO, CALL or NOTIFY.
     Action,
+    /// SET of the seed of `random()`.
+    Seed,
     /// NOTIFY as the action of a rule.
     RuleAction,
     SetConstraints,
@@ -29,8 +33,11 @@ pub enum Command {
         is_access_exclusive: bool,
     },
     Explain(Need),
-    /// COPY TO, EXPLAIN of a command, EXECUTE with a function in an argument, or FETCH from an unknown cursor.
+    /// COPY TO, EXPLAIN of a command, EXECUTE with a function in an argument, or FETCH or CLOSE of an unknown cursor.
     ReadsHere,
+    /// DECLARE of a cursor WITH HOLD.
+    HeldCursor,
+    CloseAll,
     DiscardAll,
     DiscardSequences,
     /// DDL, maintenance, COPY FROM, two-phase commit.
@@ -67,6 +74,20 @@ pub unsafe fn classify(node: *mut Node) -> Command {
             {
                 Command::ReadsHere
             }
+            NodeTag::T_ClosePortalStmt => match (*node.cast::<pg_sys::ClosePortalStmt>()).portalname {
+                name if name.is_null() => Command::CloseAll,
+                name if pg_sys::GetPortalByName(name).is_null() => Command::ReadsHere,
+                _ => Command::Local,
+            },
+            NodeTag::T_DeclareCursorStmt
+                if (*node.cast::<pg_sys::DeclareCursorStmt>())
+                    .options
+                    .cast_unsigned()
+                    & pg_sys::CURSOR_OPT_HOLD
+                    != 0 =>
+            {
+                Command::HeldCursor
+            }
             NodeTag::T_DiscardStmt => match (*node.cast::<pg_sys::DiscardStmt>()).target {
                 DiscardMode::DISCARD_ALL => Command::DiscardAll,
                 DiscardMode::DISCARD_SEQUENCES => Command::DiscardSequences,
@@ -75,8 +96,7 @@ pub unsafe fn classify(node: *mut Node) -> Command {
             NodeTag::T_VariableShowStmt
             | NodeTag::T_ExecuteStmt
             | NodeTag::T_DeclareCursorStmt
-            | NodeTag::T_FetchStmt
-            | NodeTag::T_ClosePortalStmt => Command::Local,
+            | NodeTag::T_FetchStmt => Command::Local,
             NodeTag::T_PrepareStmt
             | NodeTag::T_DeallocateStmt
             | NodeTag::T_ListenStmt
@@ -124,7 +144,9 @@ fn classify_transaction(statement: &pg_sys::TransactionStmt) -> Command {
         TransactionStmtKind::TRANS_STMT_PREPARE
         | TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED
         | TransactionStmtKind::TRANS_STMT_ROLLBACK_PREPARED => Command::Unsupported,
-        _ if statement.chain => Command::Chain,
+        kind if statement.chain => Command::Chain {
+            is_commit: kind == TransactionStmtKind::TRANS_STMT_COMMIT,
+        },
         _ => Command::Local,
     }
 }
@@ -136,6 +158,7 @@ fn classify_set(statement: &pg_sys::VariableSetStmt) -> Command {
         VariableSetKind::VAR_SET_MULTI if is(c"TRANSACTION") => Command::SetModes,
         VariableSetKind::VAR_SET_MULTI if is(c"TRANSACTION SNAPSHOT") => Command::ImportSnapshot,
         VariableSetKind::VAR_SET_VALUE if is(ISOLATION) || is(READ_ONLY) => Command::SetModes,
+        VariableSetKind::VAR_SET_VALUE if is(c"seed") => Command::Seed,
         _ => Command::Local,
     }
 }

@@ -18,6 +18,17 @@ const CALLS_FUNCTION: c_int = -7101;
 const WRITES: c_int = -7102;
 const COMES_FROM_RULE: c_int = -7103;
 const IS_PLACEHOLDER: c_int = -7104;
+const USES_SEED: c_int = -7105;
+const USES_COMPANION: c_int = -7106;
+const READS_CLOCK: c_int = -7107;
+
+/// The marks of the needs, from the greatest.
+const NEEDS: [(c_int, Need); 4] = [
+    (WRITES, Need::Write),
+    (CALLS_FUNCTION, Need::Function),
+    (USES_COMPANION, Need::Companion),
+    (USES_SEED, Need::Seed),
+];
 
 /// Placeholders depend on a function with this hash value. Another function that has it only loses its cached plans.
 const PLACEHOLDER_HASH: u32 = 0x7104_7104;
@@ -66,14 +77,24 @@ pub fn are_marked() -> bool {
 /// # Safety
 /// `plan` must be in the current memory context.
 pub unsafe fn mark(plan: *mut PlannedStmt, found: Findings) {
-    let cache = match found.need {
-        _ if found.is_from_rule => COMES_FROM_RULE,
-        Need::None => return,
-        Need::Function => CALLS_FUNCTION,
-        Need::Write => WRITES,
-    };
+    let needs = NEEDS.map(|(cache, need)| (cache, need == found.need));
+    let others = [
+        (COMES_FROM_RULE, found.is_from_rule),
+        (READS_CLOCK, found.reads_clock),
+    ];
+    for (cache, _) in needs.into_iter().chain(others).filter(|(_, applies)| *applies) {
+        // SAFETY: guaranteed by the caller.
+        unsafe { add_item(plan, cache, 0) }
+    }
+}
+
+/// Whether the plan's result may depend on `now()`.
+///
+/// # Safety
+/// `plan` must be live.
+pub unsafe fn reads_clock(plan: *mut PlannedStmt) -> bool {
     // SAFETY: guaranteed by the caller.
-    unsafe { add_item(plan, cache, 0) }
+    unsafe { has_mark(plan, READS_CLOCK) }
 }
 
 /// # Safety
@@ -235,14 +256,12 @@ pub unsafe fn examine(query: *mut pg_sys::QueryDesc) -> (Origin, Need) {
     unsafe {
         let plan = (*query).plannedstmt;
         let has_mark = |cache| has_mark(plan, cache);
-        let need =
-            if (*plan).commandType != CmdType::CMD_SELECT || has_mark(WRITES) || has_mark(COMES_FROM_RULE) {
-                Need::Write
-            } else if has_mark(CALLS_FUNCTION) {
-                Need::Function
-            } else {
-                Need::None
-            };
+        let need = if (*plan).commandType != CmdType::CMD_SELECT || has_mark(COMES_FROM_RULE) {
+            Need::Write
+        } else {
+            let marked = NEEDS.into_iter().find(|(cache, _)| has_mark(*cache));
+            marked.map_or(Need::None, |(_, need)| need)
+        };
         let is_clients_text = is_clients_text((*query).sourceText);
         // The portals of a simple query and of EXECUTE are invisible. That of Bind has a cached plan, and a cursor's has none.
         let portal = pg_sys::ActivePortal.as_ref().filter(|portal| {

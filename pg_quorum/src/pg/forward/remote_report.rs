@@ -44,6 +44,10 @@ impl RemoteReport {
         String::from_utf8_lossy(self.bytes(b'M')).into_owned()
     }
 
+    pub fn has_code(&self, sqlstate: &str) -> bool {
+        self.bytes(b'C') == sqlstate.as_bytes()
+    }
+
     /// Whether the other session ends with this report, or libpq has made it up.
     pub fn is_fatal(&self) -> bool {
         matches!(self.bytes(b'V'), b"FATAL" | b"PANIC") || self.field(b'C').is_none()

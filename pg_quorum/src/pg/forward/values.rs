@@ -95,6 +95,14 @@ fn has_binary_form(type_id: Oid) -> bool {
     if [pg_sys::OIDVECTOROID, pg_sys::INT2VECTOROID].contains(&type_id) {
         return false;
     }
+    let has = |which| io_function(type_id, which).0 != Oid::INVALID;
+    has(IOFuncSelector::IOFunc_send)
+        && has(IOFuncSelector::IOFunc_receive)
+        && parts_of(type_id).all(has_binary_form)
+}
+
+/// Returns the types of which a type consists.
+fn parts_of(type_id: Oid) -> impl Iterator<Item = Oid> {
     // SAFETY: catalog lookups in a transaction.
     let parts = unsafe {
         match pg_sys::get_typtype(type_id) as u8 {
@@ -108,13 +116,21 @@ fn has_binary_form(type_id: Oid) -> bool {
             _ => vec![pg_sys::get_element_type(type_id)],
         }
     };
-    let has = |which| io_function(type_id, which).0 != Oid::INVALID;
-    has(IOFuncSelector::IOFunc_send)
-        && has(IOFuncSelector::IOFunc_receive)
-        && parts
-            .into_iter()
-            .filter(|part| *part != Oid::INVALID)
-            .all(has_binary_form)
+    parts.into_iter().filter(|part| *part != Oid::INVALID)
+}
+
+fn is_xml(type_id: Oid) -> bool {
+    // SAFETY: a catalog lookup in a transaction.
+    unsafe { pg_sys::getBaseType(type_id) == pg_sys::XMLOID }
+}
+
+fn has_xml_inside(type_id: Oid) -> bool {
+    !is_xml(type_id) && parts_of(type_id).any(|part| is_xml(part) || has_xml_inside(part))
+}
+
+/// Whether the parameter is an array or a row with XML in it, which cannot travel unchanged.
+pub fn has_nested_xml(parameter: &Parameter) -> bool {
+    parameter.value.is_some() && has_xml_inside(parameter.type_id)
 }
 
 /// Encodes the parameters of a portal.
@@ -130,13 +146,16 @@ pub unsafe fn parameters(list: pg_sys::ParamListInfo) -> Vec<Parameter> {
     unsafe {
         let values = (*list).params.as_slice((*list).numParams as usize);
         let encode = |parameter: &pg_sys::ParamExternData| {
-            let is_binary = has_binary_form(parameter.ptype);
+            // The output and send functions of XML rewrite its declaration. It is stored as text.
+            let is_xml = is_xml(parameter.ptype);
+            let is_binary = !is_xml && has_binary_form(parameter.ptype);
             let value = (!parameter.isnull).then(|| {
                 if is_binary {
                     let (send, _) = io_function(parameter.ptype, IOFuncSelector::IOFunc_send);
                     pgrx::varlena_to_byte_slice(pg_sys::OidSendFunctionCall(send, parameter.value)).to_vec()
                 } else {
-                    let (output, _) = io_function(parameter.ptype, IOFuncSelector::IOFunc_output);
+                    let print_as = if is_xml { pg_sys::TEXTOID } else { parameter.ptype };
+                    let (output, _) = io_function(print_as, IOFuncSelector::IOFunc_output);
                     let text = CStr::from_ptr(pg_sys::OidOutputFunctionCall(output, parameter.value));
                     text.to_bytes_with_nul().to_vec()
                 }
@@ -313,6 +332,10 @@ impl Column {
         // SAFETY: the buffer is a copy that ends with a zero byte, as both kinds of function require.
         unsafe {
             pg_sys::initStringInfo(&raw mut buffer);
+            // Each output of XML drops one leading line break (`xml_out_internal`, xml.c 15.18), and the writer has had its turn.
+            if self.type_id == pg_sys::XMLOID && bytes.starts_with(b"\n") {
+                pg_sys::appendStringInfoString(&raw mut buffer, c"\n".as_ptr());
+            }
             pg_sys::appendBinaryStringInfo(&raw mut buffer, bytes.as_ptr().cast(), bytes.len() as c_int);
             if is_binary {
                 pg_sys::ReceiveFunctionCall(&raw mut self.input, &raw mut buffer, self.input_argument, -1)

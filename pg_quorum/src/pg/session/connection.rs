@@ -9,6 +9,7 @@ use std::time::Duration;
 use pgrx::pg_sys;
 use rustix::net::SocketAddrAny;
 
+use super::nodes::text;
 use crate::pg::version;
 
 /// `SockAddr` (pqcomm.h 15.20).
@@ -29,7 +30,10 @@ struct Port {
     remote_names: [usize; 4],
     of_version: [u8; version::OWN_PORT_BYTES],
     database_name: *const c_char,
-    user_name: *const c_char,
+    user_name: *mut c_char,
+    /// The startup packet's `options`, and its other parameters as a list of names and values.
+    options: *const c_char,
+    parameters: *mut pg_sys::List,
 }
 
 const _: () = assert!(std::mem::offset_of!(Port, user_name) == 328 + version::OWN_PORT_BYTES);
@@ -77,6 +81,47 @@ impl Connection {
         unsafe {
             let name = self.0.as_ref().user_name;
             if name.is_null() { c"" } else { CStr::from_ptr(name) }
+        }
+    }
+
+    /// Returns the startup packet's `options`, which then have no effect.
+    pub fn take_options(mut self) -> String {
+        // SAFETY: as above. `process_startup_options` (postinit.c 15.20) accepts null.
+        unsafe { text(std::mem::replace(&mut self.0.as_mut().options, std::ptr::null())) }
+    }
+
+    /// Makes the login continue as another role, after the authentication. Returns false if its name is longer than the present one.
+    ///
+    /// The name is overwritten in place, because `InitPostgres` (postinit.c 15.20) already has the pointer.
+    pub fn replace_role(self, role: &CStr) -> bool {
+        let fits = !role.is_empty() && role.count_bytes() <= self.role().count_bytes();
+        if fits {
+            // SAFETY: the present name's memory has room for this one and its zero byte.
+            unsafe {
+                self.0
+                    .as_ref()
+                    .user_name
+                    .copy_from(role.as_ptr(), role.count_bytes() + 1)
+            };
+        }
+        fits
+    }
+
+    /// Gives a parameter of the startup packet another name, before it is applied.
+    pub fn rename_parameter(self, from: &CStr, to: &'static CStr) {
+        // SAFETY: null, or a list of C strings, which PostgreSQL neither changes nor frees.
+        unsafe {
+            let Some(list) = self.0.as_ref().parameters.as_mut() else {
+                return;
+            };
+            for name in std::slice::from_raw_parts_mut(list.elements, list.length as usize)
+                .iter_mut()
+                .step_by(2)
+            {
+                if CStr::from_ptr(name.ptr_value.cast()) == from {
+                    name.ptr_value = to.as_ptr().cast_mut().cast();
+                }
+            }
         }
     }
 }

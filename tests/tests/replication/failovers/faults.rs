@@ -38,6 +38,8 @@ fn a_woken_writer_acknowledges_nothing_and_answers_nothing_old() {
         &format!("CREATE TABLESPACE space LOCATION '{}'", location.display()),
     );
     sql::execute(&mut reader, "ALTER TABLE t SET TABLESPACE space");
+    // This shortens its wait for a lease that never comes.
+    sql::execute(&mut reader, "SET pg_quorum.stale_reads_timeout = '5s'");
     assert_eq!(sql::value(&mut reader, "SELECT a FROM t"), "0");
     let file = sql::value(&mut reader, "SELECT pg_relation_filepath('t')");
     sql::execute(&mut committer, "BEGIN; INSERT INTO t VALUES (100)");

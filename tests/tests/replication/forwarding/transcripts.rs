@@ -40,7 +40,7 @@ fn a_forwarding_session_gets_the_answers_of_a_session_on_the_writer() {
 }
 
 /// Returns the answers to each line, and then the writer's data.
-fn transcript(rig: &Rig, server: &Server, protocol: Protocol, lines: &[&str]) -> Vec<Vec<String>> {
+pub fn transcript(rig: &Rig, server: &Server, protocol: Protocol, lines: &[&str]) -> Vec<Vec<String>> {
     rig.define("CALL start_over()");
     let mut wire = Wire::open(server);
     let statements = lines
