@@ -90,6 +90,8 @@ pub use error::CallError;
 pub use follow::{
     FollowedEvent, HeldVolume, LogFollower, OfferedLog, Promotion, Relay, RoleError, Switchover, load_slots,
 };
+#[doc(hidden)]
+pub use follow::{Rivalry, Standing, forget_follower, known_followers};
 pub use heal::{
     CopyProgress, Healer, HealingEvent, HealingProgress, Maintenance, candidates, order_replacement,
     order_split, rank_nodes, rank_successors,

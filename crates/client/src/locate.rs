@@ -110,11 +110,16 @@ impl LocatedVolume {
         saved.max().unwrap_or_default()
     }
 
-    /// Returns the last report on each follower of this volume that its segments have received since they were opened.
+    /// Returns the last report on each follower of this volume that is running, or that its segments remember.
     pub fn followers(&self) -> Vec<FollowerListing> {
         let mut listings = self.follower_listings();
         let source = self.membership.source().map(|source| source.volume);
         listings.retain(|listing| listing.is_follower_of(self.volume, source));
+        // The last reports of a successor are current for some seconds after it has become the primary.
+        let lineage = self.membership.lineage(self.volume);
+        listings.retain(|listing| {
+            listing.report.volume != lineage.primary() || listing.report.vdl > lineage.since()
+        });
         // A rejoin replaces a follower by one with the same name.
         let current = listings
             .iter()

@@ -3,7 +3,7 @@
 use proto::v1;
 use quorum::segment::{CreateRequest, SegmentState};
 use quorum::slots::SavedSlots;
-use quorum::values::{SavedValue, ValueName};
+use quorum::values::{SavedValue, ValueKey};
 use quorum::writer::heal::Candidate;
 use quorum::writer::number_to_pass;
 use quorum::writer::rebuild::{Rebuild, RebuildError, RebuildMembers, Stage, place, survivors};
@@ -188,7 +188,7 @@ impl RebuildPlan<'_> {
 #[derive(Default)]
 struct Newest {
     slots: SavedSlots,
-    values: [SavedValue; ValueName::ALL.len()],
+    values: [SavedValue; ValueKey::COUNT],
 }
 
 impl Newest {
@@ -198,7 +198,7 @@ impl Newest {
         context: v1::Context,
         timeouts: &Timeouts,
     ) -> Result<(), CallError> {
-        for (name, newest) in ValueName::ALL.into_iter().zip(&mut self.values) {
+        for (name, newest) in ValueKey::all().into_iter().zip(&mut self.values) {
             match values::load(
                 node.clone(),
                 context.clone(),
@@ -225,7 +225,7 @@ impl Newest {
         context: v1::Context,
         timeouts: &Timeouts,
     ) -> Result<(), CallError> {
-        for (name, newest) in ValueName::ALL.into_iter().zip(self.values.clone()) {
+        for (name, newest) in ValueKey::all().into_iter().zip(self.values.clone()) {
             values::save(node.clone(), context.clone(), name, newest.into(), timeouts.stall).await?;
         }
         slots::save(node, context, (&self.slots).into(), timeouts.stall)

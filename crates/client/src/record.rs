@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use proto::v1;
 use quorum::follow::{LossBound, SavedBound};
 use quorum::quota::Quota;
-use quorum::values::{DatabaseRecord, SavedValue, ValueName, ValueVersion};
+use quorum::values::{DatabaseRecord, SavedValue, ValueKey, ValueName, ValueVersion};
 
 use crate::locate::locate;
 use crate::probe::WaitFor;
@@ -84,13 +84,13 @@ pub async fn set_loss_bound(config: &ClientConfig, bound: Option<LossBound>) -> 
     .await
 }
 
-async fn save(
+pub(crate) async fn save(
     config: &ClientConfig,
     mut located: LocatedVolume,
-    name: ValueName,
+    name: impl Into<ValueKey>,
     saved: SavedValue,
 ) -> Result<(), RecordError> {
-    let saved = saved.into();
+    let (name, saved) = (name.into(), saved.into());
     for _ in 0..MAX_ATTEMPTS {
         send(&located, name, &saved, &config.transport).await?;
         let before = std::mem::replace(&mut located, locate_quorum(config).await?);
@@ -111,7 +111,7 @@ async fn save(
 }
 
 /// Requires a write quorum, so that a save that is bound to fail leaves no value behind.
-async fn locate_quorum(config: &ClientConfig) -> Result<LocatedVolume, RecordError> {
+pub(crate) async fn locate_quorum(config: &ClientConfig) -> Result<LocatedVolume, RecordError> {
     let located = locate(config, None, None, WaitFor::Most).await?;
     if located.has_write_quorum() {
         Ok(located)
@@ -131,7 +131,7 @@ pub(crate) fn next_number(last: Option<u64>) -> u64 {
 
 async fn send(
     located: &LocatedVolume,
-    name: ValueName,
+    name: ValueKey,
     saved: &v1::SavedValue,
     transport: &Transport,
 ) -> Result<(), RecordError> {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use proto::v1;
-use quorum::values::{MAX_VALUE_BYTES, SavedValue, ValueName, ValueVersion};
+use quorum::values::{MAX_VALUE_BYTES, SavedValue, ValueKey, ValueName, ValueVersion};
 
 use crate::channel::NodeClient;
 use crate::error::if_implemented;
 use crate::quorum_call::{Members, Quorum};
-use crate::{Attachment, CallError, ConfigError, Transport};
+use crate::{Attachment, CallError, ConfigError, LocatedVolume, Transport};
 
 /// Why a value was not loaded or saved.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -38,15 +38,32 @@ impl VolumeValues {
         })
     }
 
+    /// For values that need no epoch.
+    pub(crate) fn of(located: &LocatedVolume, transport: &Transport) -> Result<VolumeValues, ValueError> {
+        Ok(VolumeValues {
+            members: Members::of(located, transport)?,
+            timeout: transport.timeouts.connect + transport.timeouts.request,
+        })
+    }
+
     /// Returns the newest value, without its content unless it is newer than `known`.
     ///
     /// # Errors
     /// No read quorum answers.
     pub async fn load(&self, name: ValueName, known: ValueVersion) -> Result<SavedValue, ValueError> {
+        self.load_any(name.into(), known).await
+    }
+
+    pub(crate) async fn load_any(
+        &self,
+        name: ValueKey,
+        known: ValueVersion,
+    ) -> Result<SavedValue, ValueError> {
         let call = |node, context| load(node, context, name, known, self.timeout);
         // Right after a rebuild, the three new members are a read quorum that has no configuration yet.
-        let is_enough =
-            |saved: &SavedValue| name != ValueName::Configuration || saved.version != ValueVersion::NONE;
+        let is_enough = |saved: &SavedValue| {
+            name != ValueName::Configuration.into() || saved.version != ValueVersion::NONE
+        };
         let answers = self.members.ask(Quorum::Read, call, is_enough).await;
         let answers = answers.map_err(ValueError::NoQuorum)?.into_iter();
         Ok(answers.max_by_key(|saved| saved.version).unwrap_or_default())
@@ -61,14 +78,14 @@ impl VolumeValues {
             return Err(ValueError::TooLarge(saved.content.len()));
         }
         let too_old = CallError::Incompatible("its quorumd is older than 0.2.0".to_owned());
-        self.send(name, saved.into(), Err(too_old)).await
+        self.send(name.into(), saved.into(), Err(too_old)).await
     }
 
     /// Copies the newest values to a write quorum of each set of a joint membership. Nodes that are too old for them do not hold
     /// up a replacement.
     pub(crate) async fn spread(&self) -> Result<(), ValueError> {
-        for name in ValueName::ALL {
-            let saved = self.load(name, ValueVersion::NONE).await?;
+        for name in ValueKey::all() {
+            let saved = self.load_any(name, ValueVersion::NONE).await?;
             if saved.version != ValueVersion::NONE {
                 self.send(name, saved.into(), Ok(())).await?;
             }
@@ -78,7 +95,7 @@ impl VolumeValues {
 
     async fn send(
         &self,
-        name: ValueName,
+        name: ValueKey,
         saved: v1::SavedValue,
         if_too_old: Result<(), CallError>,
     ) -> Result<(), ValueError> {
@@ -98,7 +115,7 @@ impl VolumeValues {
 pub(crate) async fn save(
     node: NodeClient,
     context: v1::Context,
-    name: ValueName,
+    name: ValueKey,
     saved: v1::SavedValue,
     timeout: Duration,
 ) -> Result<Option<()>, CallError> {
@@ -118,7 +135,7 @@ pub(crate) async fn save(
 pub(crate) async fn load(
     node: NodeClient,
     context: v1::Context,
-    name: ValueName,
+    name: ValueKey,
     known: ValueVersion,
     timeout: Duration,
 ) -> Result<SavedValue, CallError> {

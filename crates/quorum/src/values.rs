@@ -1,10 +1,10 @@
 //! Small values that each segment keeps beside its log: the volume's configuration, its statistics, its working set, its database record,
-//! its quota and its bound on loss.
+//! its quota, its bound on loss and its followers.
 //!
 //! Only the writer saves a value, as a whole, on a write quorum. Anybody who may read the volume loads the newest one of a read
 //! quorum. A save that has failed may still take effect, because members copy newer versions from each other.
 //!
-//! The last three are exceptions: tools save them without an epoch, and segments report them with their status.
+//! The last four are exceptions: tools save them without an epoch, and segments report them with their status.
 //!
 //! This module does not know the content of the values.
 
@@ -77,6 +77,67 @@ impl ValueName {
 
     pub fn parse(name: &str) -> Option<ValueName> {
         ValueName::ALL.into_iter().find(|known| known.as_str() == name)
+    }
+}
+
+/// The name of any value. [`ValueName`] has those that a clone or a restored volume inherits.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ValueKey {
+    Named(ValueName),
+    /// See [`crate::follow::KnownFollower`].
+    Followers,
+}
+
+impl From<ValueName> for ValueKey {
+    fn from(name: ValueName) -> ValueKey {
+        ValueKey::Named(name)
+    }
+}
+
+impl ValueKey {
+    pub const COUNT: usize = ValueName::ALL.len() + 1;
+    const MAX_FOLLOWERS_BYTES: usize = 64 << 10;
+
+    /// Returns all keys, in the order of [`ValueKey::index`].
+    pub fn all() -> [ValueKey; ValueKey::COUNT] {
+        std::array::from_fn(|index| {
+            ValueName::ALL
+                .get(index)
+                .map_or(ValueKey::Followers, |name| (*name).into())
+        })
+    }
+
+    pub fn index(self) -> usize {
+        match self {
+            ValueKey::Named(name) => name as usize,
+            ValueKey::Followers => ValueName::ALL.len(),
+        }
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ValueKey::Named(name) => name.as_str(),
+            ValueKey::Followers => "followers",
+        }
+    }
+
+    pub fn needs_epoch(self) -> bool {
+        matches!(self, ValueKey::Named(name) if name.needs_epoch())
+    }
+
+    pub fn permits(self, saved: &SavedValue, epoch: u64) -> bool {
+        match self {
+            ValueKey::Named(name) => name.permits(saved, epoch),
+            ValueKey::Followers => {
+                saved.version.epoch <= ValueVersion::TOOL_EPOCH
+                    && saved.content.len() <= ValueKey::MAX_FOLLOWERS_BYTES
+            }
+        }
+    }
+
+    pub fn parse(name: &str) -> Option<ValueKey> {
+        ValueKey::all().into_iter().find(|known| known.as_str() == name)
     }
 }
 

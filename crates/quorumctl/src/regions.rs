@@ -7,7 +7,7 @@ use types::Lsn;
 
 use crate::output::bytes;
 
-/// Returns what the volume's own segments know. Closed ones have no reports of relays.
+/// Returns what the volume's own segments know. Closed ones list their followers as silent.
 pub fn describe(located: &LocatedVolume) -> Regions {
     let source = located.membership.source().map(|source| Source {
         volume: source.volume.0,
@@ -50,11 +50,13 @@ fn relay(listing: &FollowerListing, source_vdl: Lsn) -> Relay {
         RelayState::Streaming => report.source_vdl,
         _ => report.source_vdl.max(source_vdl),
     };
+    // A relay that has never reached the source does not know how long the follower was away before.
+    let is_known = end.is_valid() || !listing.is_current();
     Relay {
         state,
         message: Some(report.message.clone()).filter(|text| listing.is_current() && !text.is_empty()),
-        lag_bytes: Some(end.bytes_since(report.vdl)),
-        lag_ms: Some(listing.lag().as_millis() as u64),
+        lag_bytes: is_known.then(|| end.bytes_since(report.vdl)),
+        lag_ms: is_known.then(|| listing.lag().as_millis() as u64),
     }
 }
 

@@ -24,4 +24,4 @@ pub mod working_set;
 pub use alter_system::after_alter_system;
 pub use exchange::{Role, after_attach};
 pub use start::{inherit, note_started};
-pub use watch::{differences, watch};
+pub use watch::{differences, pending_restart, watch};

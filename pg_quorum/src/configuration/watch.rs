@@ -142,6 +142,12 @@ fn saved_at() -> Option<SystemTime> {
 
 thread_local! {
     static DIFFERENCES: RefCell<Option<String>> = const { RefCell::new(None) };
+    static PENDING_RESTART: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Returns the volume's parameters that take effect only at this server's next start, under the same condition as [`differences`].
+pub fn pending_restart() -> Vec<String> {
+    PENDING_RESTART.with_borrow(Clone::clone)
 }
 
 /// Returns the names of the differences from the volume that matter, if this is the link worker and it has compared them.
@@ -150,6 +156,14 @@ pub fn differences() -> Option<String> {
 }
 
 fn show_differences(state: &ConfigurationState, others: impl Iterator<Item = &'static str>) {
+    let mut known = state.inherited();
+    known.extend(state.started.clone().unwrap_or_default());
+    PENDING_RESTART.set(
+        known
+            .into_keys()
+            .filter(|name| config::is_restart_pending(name))
+            .collect(),
+    );
     let all = state.differences().into_iter();
     let relevant = all.filter(|difference| difference.is_significant() || difference.local.is_none());
     let mut names = Vec::from_iter(relevant.map(|difference| difference.name));

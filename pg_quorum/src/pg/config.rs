@@ -91,3 +91,11 @@ pub fn split_identifiers(list: &CStr) -> Option<Vec<CString>> {
 fn c_text(text: &str) -> CString {
     CString::new(text).expect("settings contain no zero byte")
 }
+
+/// Whether a reload has found a value for the setting that only a restart can apply.
+pub fn is_restart_pending(name: &str) -> bool {
+    let name = std::ffi::CString::new(name).unwrap_or_default();
+    // SAFETY: a setting lives at least until a library is loaded.
+    let setting = unsafe { super::version::find_setting(&name).as_ref() };
+    setting.is_some_and(|setting| setting.status.cast_unsigned() & pg_sys::GUC_PENDING_RESTART != 0)
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use proto::v1;
 use proto::v1::values_client::ValuesClient;
-use quorum::values::{ValueName, ValueVersion};
+use quorum::values::{ValueKey, ValueVersion};
 use quorum::{QuorumSet, RequestContext};
 use tokio::task::spawn_blocking;
 use tonic::transport::Channel;
@@ -25,11 +25,11 @@ pub struct PeerValues {
     pub versions: BTreeMap<String, v1::ValueVersion>,
 }
 
-/// The versions of a segment's own values, in the order of [`ValueName::ALL`]. `None` stands for a damaged file.
-pub type OwnVersions = [Option<ValueVersion>; ValueName::ALL.len()];
+/// The versions of a segment's own values, in the order of [`ValueKey::all`]. `None` stands for a damaged file.
+pub type OwnVersions = [Option<ValueVersion>; ValueKey::COUNT];
 
 pub fn own_versions(segment: &Segment) -> OwnVersions {
-    ValueName::ALL.map(|name| segment.value_file(name).version())
+    ValueKey::all().map(|name| segment.value_file(name).version())
 }
 
 /// Copies each value of which one of these peers has a newer version.
@@ -39,7 +39,7 @@ pub async fn copy_newer(
     membership: &Membership,
     peers: &[PeerValues],
 ) -> io::Result<()> {
-    for (name, own) in ValueName::ALL.into_iter().zip(own) {
+    for (name, own) in ValueKey::all().into_iter().zip(own) {
         let version_of =
             |peer: &PeerValues| peer.versions.get(name.as_str()).copied().map(ValueVersion::from);
         let has_answered = |id| {
@@ -62,7 +62,7 @@ pub async fn copy_newer(
     Ok(())
 }
 
-async fn load(peer: &PeerValues, name: ValueName) -> Option<v1::SavedValue> {
+async fn load(peer: &PeerValues, name: ValueKey) -> Option<v1::SavedValue> {
     let request = v1::LoadValueRequest {
         context: Some(peer.context.into()),
         name: name.as_str().to_owned(),

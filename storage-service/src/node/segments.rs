@@ -232,6 +232,11 @@ impl Segments {
         &self.config
     }
 
+    /// Returns the known followers of a closed segment. Blocks.
+    pub(crate) fn read_followers(&self, segment: SegmentId) -> Option<Vec<quorum::follow::KnownFollower>> {
+        crate::segment::ValueFile::read_followers(&*self.dir.disk, &self.dir.segment(segment))
+    }
+
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.dir.disk
     }

@@ -37,7 +37,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorum::segment::{SegmentMachine, SegmentMeta};
-use quorum::values::ValueName;
+use quorum::values::ValueKey;
 use quorum::{Monotonic, Refused, RequestContext};
 use tls::Tls;
 use tokio::sync::{Notify, watch};
@@ -136,7 +136,7 @@ pub struct Segment {
     meta: MetaFile,
     floor: FloorFile,
     slots: SlotsFile,
-    values: [ValueFile; ValueName::ALL.len()],
+    values: [ValueFile; ValueKey::COUNT],
     pub(crate) tasks: Arc<crate::tasks::Tasks>,
     follower_news: followers::FollowerNews,
     pub orders: orders::Orders,
@@ -192,7 +192,7 @@ impl Segment {
     ) -> Result<Arc<Segment>, SegmentError> {
         let (meta_file, meta) = MetaFile::open(Arc::clone(&disk), dir, &settings.node)?;
         let slots = SlotsFile::open(Arc::clone(&disk), dir);
-        let values = ValueName::ALL.map(|name| ValueFile::open(Arc::clone(&disk), dir, name));
+        let values = ValueKey::all().map(|name| ValueFile::open(Arc::clone(&disk), dir, name));
         let floor = FloorFile::new(Arc::clone(&disk), dir);
         let open = OpenLog {
             disk,

@@ -1,20 +1,20 @@
 //! This segment's copies of the volume's values (`quorum::values`).
 //!
 //! ```text
-//! configuration, statistics, database, working-set, quota, loss-bound
+//! configuration, statistics, database, working-set, quota, loss-bound, followers
 //!     MAGIC, epoch and number of the version (little-endian), content, CRC-32C of all that
 //! ```
-//! Only the versions, the database record, the quota and the bound on loss are kept in memory. While a file is damaged, the segment
-//! answers no load of it.
+//! Only the versions, the database record, the quota, the bound on loss and the followers are kept in memory. While a file is damaged,
+//! the segment answers no load of it.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorum::follow::SavedBound;
+use quorum::follow::{KnownFollower, SavedBound};
 use quorum::quota::Quota;
-use quorum::values::{DatabaseRecord, SavedValue, ValueName, ValueVersion};
+use quorum::values::{DatabaseRecord, SavedValue, ValueKey, ValueName, ValueVersion};
 use quorum::{Refusal, Refused, RequestContext};
 use tokio::sync::watch;
 
@@ -29,7 +29,8 @@ const MAGIC: &[u8] = b"PGQVALUE1";
 pub(crate) struct ValueFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    name: ValueName,
+    name: ValueKey,
+    followers: Mutex<Option<Vec<KnownFollower>>>,
     record: Mutex<Option<DatabaseRecord>>,
     quota: watch::Sender<Option<Quota>>,
     loss_bound: Mutex<SavedBound>,
@@ -40,11 +41,13 @@ pub(crate) struct ValueFile {
 }
 
 impl ValueFile {
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path, name: ValueName) -> ValueFile {
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path, name: impl Into<ValueKey>) -> ValueFile {
+        let name = name.into();
         let file = ValueFile {
             disk,
             path: dir.join(name.as_str()),
             name,
+            followers: Mutex::default(),
             record: Mutex::default(),
             quota: watch::Sender::new(None),
             loss_bound: Mutex::default(),
@@ -97,14 +100,27 @@ impl ValueFile {
         *self.loss_bound.lock()
     }
 
+    /// Returns the known followers, if they have ever been saved.
+    pub fn followers(&self) -> Option<Vec<KnownFollower>> {
+        self.followers.lock().clone()
+    }
+
+    /// The same for a closed segment.
+    pub fn read_followers(disk: &dyn Disk, dir: &Path) -> Option<Vec<KnownFollower>> {
+        let stored = disk.read(&dir.join(ValueKey::Followers.as_str())).ok()??;
+        serde_json::from_slice(&decode(&stored)?.content).ok()
+    }
+
     fn remember(&self, saved: Option<&SavedValue>) {
         *self.version.lock() = saved.map(|saved| saved.version);
-        if self.name == ValueName::Database {
+        if self.name == ValueName::Database.into() {
             *self.record.lock() = saved.and_then(DatabaseRecord::of);
-        } else if self.name == ValueName::Quota {
+        } else if self.name == ValueName::Quota.into() {
             self.quota.send_replace(saved.and_then(Quota::of));
-        } else if let (ValueName::LossBound, Some(saved)) = (self.name, saved) {
+        } else if let (ValueKey::Named(ValueName::LossBound), Some(saved)) = (self.name, saved) {
             *self.loss_bound.lock() = SavedBound::of(saved);
+        } else if let (ValueKey::Followers, Some(saved)) = (self.name, saved) {
+            *self.followers.lock() = serde_json::from_slice(&saved.content).ok();
         }
     }
 
@@ -146,16 +162,12 @@ fn decode(stored: &[u8]) -> Option<SavedValue> {
 
 /// These functions block.
 impl Segment {
-    pub(crate) fn value_file(&self, name: ValueName) -> &ValueFile {
-        &self.values[name as usize]
+    pub(crate) fn value_file(&self, name: impl Into<ValueKey>) -> &ValueFile {
+        &self.values[name.into().index()]
     }
 
     /// Returns a value, without its content unless it is newer than `known`.
-    pub(crate) fn load_value(
-        &self,
-        name: ValueName,
-        known: ValueVersion,
-    ) -> Result<SavedValue, Box<Refused>> {
+    pub(crate) fn load_value(&self, name: ValueKey, known: ValueVersion) -> Result<SavedValue, Box<Refused>> {
         let file = self.value_file(name);
         let saved = match file.version() {
             Some(version) if version <= known => Some(SavedValue {
@@ -171,7 +183,7 @@ impl Segment {
     pub(crate) fn save_value(
         &self,
         context: &RequestContext,
-        name: ValueName,
+        name: ValueKey,
         saved: &SavedValue,
     ) -> Result<(), Box<Refused>> {
         let _control = self.control.lock();
@@ -191,7 +203,7 @@ impl Segment {
         })
     }
 
-    fn refuse_value(&self, name: ValueName, reason: Refusal, problem: &str) -> Box<Refused> {
+    fn refuse_value(&self, name: ValueKey, reason: Refusal, problem: &str) -> Box<Refused> {
         let message = format!(
             "node {} cannot keep the {}: {problem}",
             self.settings.node,

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tonic::{Request, Status};
 use types::Lsn;
 
+use super::follow_archive::send_source_archive;
 use super::segment::blocking;
 use crate::access::{Grant, Right};
 use crate::node::{NoAnswer, OpenSegment, Segments};
@@ -23,7 +24,7 @@ use crate::segment::catch_up::CHUNK_BYTES;
 /// How often to send a chunk when there are no records.
 const HEARTBEAT: Duration = Duration::from_millis(500);
 /// How long a receiver may leave the stream unread. It opens another one when it needs more.
-const RECEIVER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RECEIVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Limits the streams of the process, each of which holds a few chunks.
 static STREAMS: Semaphore = Semaphore::const_new(1024);
@@ -61,8 +62,12 @@ pub(super) async fn follow_log(
     let _turn = STREAMS
         .try_acquire()
         .map_err(|_| Status::resource_exhausted("the node has too many streams of log"))?;
+    let open = segments.find(&context).await?;
+    if request.from_source_archive {
+        return send_source_archive(segments.config(), &open.segment, Lsn(request.from_lsn), &chunks).await;
+    }
     let stream = FollowStream {
-        open: segments.find(&context).await?,
+        open,
         grant,
         context,
         chunks,

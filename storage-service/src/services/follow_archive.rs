@@ -1,4 +1,5 @@
-//! Continues a stream of `FollowLog` from the volume's archive, where the node has trimmed its log.
+//! Continues a stream of `FollowLog` from the volume's archive, where the node has trimmed its log. For a promotion, a follower's
+//! segment also streams the archive of its source.
 //!
 //! Archived WAL is durable, so it is the same as the log was. A stream holds one object of the archive at a time.
 
@@ -11,8 +12,9 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use types::{Lsn, VolumeId};
 
-use super::follow::FollowStream;
-use crate::node::NoAnswer;
+use super::follow::{Chunks, FollowStream, RECEIVER_TIMEOUT};
+use crate::node::{NoAnswer, NodeConfig};
+use crate::segment::Segment;
 
 /// How often to tell the receiver that the stream is waiting for the store.
 const HEARTBEAT: Duration = Duration::from_millis(500);
@@ -84,6 +86,52 @@ impl FollowStream {
         let message = format!("no longer has the log after {}, and {why}", self.position);
         Refused::plain(Refusal::OutOfRange, message).into()
     }
+}
+
+/// Sends the records after `from` in the archive of the segment's source, if the node may restore from it.
+pub(super) async fn send_source_archive(
+    config: &NodeConfig,
+    segment: &Segment,
+    from: Lsn,
+    chunks: &Chunks,
+) -> Result<(), NoAnswer> {
+    let lack = |why: String| NoAnswer::from(Refused::plain(Refusal::OutOfRange, why));
+    let _turn = READERS
+        .try_acquire()
+        .map_err(|_| Status::resource_exhausted("the node has too many streams that read its archive"))?;
+    let source = segment
+        .membership()
+        .and_then(|membership| Some(membership.source()?.volume));
+    let source = source.ok_or_else(|| lack("the volume is not a follower".to_owned()))?;
+    let base = segment.with_machine(|machine| machine.meta().base);
+    let mut problem = "its --restore-from and --archive name no archive of the source".to_owned();
+    let own = config.archive.iter().map(|settings| &settings.archive);
+    for place in config.restore_from.iter().chain(own) {
+        match place.open(source).await {
+            Ok(archive)
+                if base.is_some_and(|own| {
+                    own.facts.system_identifier == archive.identity.facts.system_identifier
+                }) =>
+            {
+                let failure =
+                    |error: ArchiveError| Status::aborted(format!("could not read the archive: {error}"));
+                let inventory = archive.inventory().await.map_err(failure)?;
+                let (mut records, mut position) =
+                    (archive.records(&inventory, from..inventory.end().max(from)), from);
+                while let Some(chunk) = next_chunk(&mut records, position).await.map_err(failure)? {
+                    position = Lsn(chunk.end_lsn);
+                    let sending = chunks.send_timeout(Ok(chunk), RECEIVER_TIMEOUT);
+                    sending
+                        .await
+                        .map_err(|_| Status::cancelled("the stream is not read"))?;
+                }
+                return Ok(());
+            }
+            Ok(_) | Err(ArchiveError::NoVolume(_)) => {}
+            Err(error) => problem = error.to_string(),
+        }
+    }
+    Err(lack(problem))
 }
 
 async fn next_chunk(

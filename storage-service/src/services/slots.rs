@@ -6,7 +6,7 @@ use proto::v1::slots_server::Slots;
 use proto::{WireError, v1};
 use quorum::RequestContext;
 use quorum::slots::{SavedSlots, SlotsVersion};
-use quorum::values::ValueName;
+use quorum::values::ValueKey;
 use tonic::{Request, Response, Status};
 use types::Lsn;
 
@@ -62,7 +62,7 @@ impl Slots for SlotsService {
                 Ok(saved) => reply.saved = (saved.version > known).then(|| saved.as_ref().into()),
                 Err(refused) => reply.refused = Some((*refused).into()),
             }
-            for name in ValueName::ALL {
+            for name in ValueKey::all() {
                 if let Some(version) = segment.value_file(name).version() {
                     reply
                         .value_versions

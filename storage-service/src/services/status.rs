@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proto::convert::{history_to_wire, uuid_to_wire};
 use proto::v1;
 use quorum::Monotonic;
+use quorum::follow::KnownFollower;
 use quorum::quota::QuotaReport;
 use quorum::segment::SegmentMachine;
-use quorum::values::ValueName;
+use quorum::values::{ValueKey, ValueName};
 use types::VolumeId;
 
 use crate::access::Grant;
@@ -72,6 +73,7 @@ fn segment_status(segments: &Segments, grant: &Grant, listed: &ListedSegment) ->
         },
         Condition::Removed => return None,
     };
+    add_known_followers(&mut status, segments, listed);
     if !grant.could_read(listed.volume()) {
         (status.archive, status.record, status.quota) = (None, None, None);
         status.loss_bound = None;
@@ -93,6 +95,27 @@ fn segment_status(segments: &Segments, grant: &Grant, listed: &ListedSegment) ->
         renaming: listed.renaming.clone().map(Into::into),
         ..status
     })
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "people read how long a follower has been silent"
+)]
+fn add_known_followers(status: &mut v1::SegmentStatus, segments: &Segments, listed: &ListedSegment) {
+    let (known, mut listings) = match &listed.condition {
+        Condition::Open(open) => (
+            open.segment.value_file(ValueKey::Followers).followers(),
+            open.segment
+                .with_machine(|machine| machine.followers().listings(open.segment.now())),
+        ),
+        Condition::Closed(_) => (segments.read_followers(listed.segment), Vec::new()),
+        _ => return,
+    };
+    if let Some((known, volume)) = known.zip(listed.volume()) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        KnownFollower::complete(&mut listings, volume, &known, now.as_secs());
+        status.followers = listings.into_iter().map(Into::into).collect();
+    }
 }
 
 fn open_status(open: &OpenSegment) -> v1::SegmentStatus {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::v1::values_server::Values;
 use proto::{WireError, v1};
 use quorum::RequestContext;
-use quorum::values::{SavedValue, ValueName};
+use quorum::values::{SavedValue, ValueKey};
 use tonic::{Request, Response, Status};
 
 use super::segment::blocking;
@@ -15,8 +15,8 @@ use crate::node::Segments;
 /// The `Values` gRPC service.
 pub(crate) struct ValuesService(pub Arc<Segments>);
 
-fn parse_name(name: &str) -> Result<ValueName, Status> {
-    ValueName::parse(name).ok_or_else(|| Status::unimplemented("this node keeps no value of that name"))
+fn parse_name(name: &str) -> Result<ValueKey, Status> {
+    ValueKey::parse(name).ok_or_else(|| Status::unimplemented("this node keeps no value of that name"))
 }
 
 #[tonic::async_trait]

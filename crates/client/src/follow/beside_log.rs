@@ -1,5 +1,5 @@
-//! Copies what a source keeps beside its log: the configuration, which the follower's replicas use, and the replication slots, so that
-//! the follower keeps their log.
+//! Copies what a source keeps beside its log: the configuration, which the follower's replicas use, the replication slots, so that
+//! the follower keeps their log, and the quota.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -76,6 +76,7 @@ pub(super) struct Original {
 pub(super) struct Changes {
     slots: SavedSlots,
     configuration: SavedValue,
+    quota: SavedValue,
 }
 
 impl Original {
@@ -89,13 +90,15 @@ impl Original {
 
     /// Returns what `copy` lacks.
     pub async fn load(&self, copy: &Copy) -> Result<Changes, RoleError> {
-        let (slots, configuration) = tokio::join!(
+        let (slots, configuration, quota) = tokio::join!(
             newer_slots(&self.members, copy.slots, &self.transport),
-            self.values.load(ValueName::Configuration, copy.configuration)
+            self.values.load(ValueName::Configuration, copy.configuration),
+            self.values.load(ValueName::Quota, copy.quota)
         );
         Ok(Changes {
             slots: slots?,
             configuration: configuration?,
+            quota: quota?,
         })
     }
 }
@@ -105,6 +108,7 @@ impl Original {
 pub(super) struct Copy {
     slots: Option<SlotsVersion>,
     configuration: ValueVersion,
+    quota: ValueVersion,
     /// The number of attempts to save.
     saves: u64,
 }
@@ -117,7 +121,11 @@ impl Copy {
         transport: &Transport,
     ) -> Result<(), RoleError> {
         self.saves += 1;
-        let Changes { slots, configuration } = changes;
+        let Changes {
+            slots,
+            configuration,
+            quota,
+        } = changes;
         if self.slots < Some(slots.version) {
             update_slots(follower, self.saves, transport, |own| *own = slots.slots).await?;
             self.slots = Some(slots.version);
@@ -134,6 +142,14 @@ impl Copy {
                 .save(ValueName::Configuration, saved)
                 .await?;
             self.configuration = configuration.version;
+        }
+        // Its version is the time at which it was set, so the follower keeps a later one of its own.
+        if self.quota < quota.version {
+            let version = quota.version;
+            VolumeValues::connect(follower, transport)?
+                .save(ValueName::Quota, quota)
+                .await?;
+            self.quota = version;
         }
         Ok(())
     }

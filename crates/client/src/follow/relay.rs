@@ -13,6 +13,7 @@ use types::{Lineage, Lsn, Owner, Replication, SourceVolume};
 
 use super::beside_log::keep_copying;
 use super::hold::BACKLOG_BYTES;
+use super::known::keep_known;
 use super::progress::Progress;
 use super::reporter::keep_reporting;
 use super::{FollowedEvent, HeldVolume, LogFollower, RoleError};
@@ -26,6 +27,8 @@ const TICK: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long to wait before asking a source again from which the follower has diverged.
 const DIVERGED_PAUSE: Duration = Duration::from_secs(5);
+/// How long the follower may lack a write quorum before it no longer counts as streaming.
+const QUORUM_SILENCE: Duration = Duration::from_secs(5);
 /// How often to check whether the follower still knows the addresses of its source's members.
 const ADDRESSES_EVERY: Duration = Duration::from_mins(5);
 
@@ -153,6 +156,7 @@ impl Relay {
             nodes = moved_addresses(&source, &known) => End::Moved(nodes),
             never = keep_reporting(&self.follower, reports.subscribe()) => match never {},
             never = keep_reporting(&source, reports.subscribe()) => match never {},
+            never = keep_known(&self.follower, &source) => match never {},
             never = keep_copying(&source, &held.appender, &self.follower.transport) => match never {},
         }
     }
@@ -226,7 +230,15 @@ impl Relay {
                 _ = durability.changed() => appender.set_pgmrpl(appender.vdl()),
                 _ = tick.tick() => {}
             }
-            let report = progress.report(appender.vdl(), Instant::now());
+            let mut report = progress.report(appender.vdl(), Instant::now());
+            if report.state == FollowerState::Streaming
+                && appender
+                    .quorum_heard_at()
+                    .is_some_and(|at| at.elapsed() >= QUORUM_SILENCE)
+            {
+                (report.state, report.writer) = (FollowerState::Disconnected, None);
+                "fewer than four of the follower's own nodes answer".clone_into(&mut report.message);
+            }
             if reports.borrow().state != report.state {
                 log(format!("{} {}", report.state.name(), report.message).trim_end());
             }

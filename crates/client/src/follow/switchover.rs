@@ -9,7 +9,6 @@
 
 use std::time::{Duration, Instant};
 
-use quorum::QuorumSet;
 use quorum::follow::{LossBound, Taker, check_switchover, demoted, promoted};
 use types::{Lineage, Lsn, Owner, Replication, SourceVolume};
 
@@ -17,6 +16,9 @@ use super::beside_log::{Changes, Copy, Original};
 use super::bound::{load_bound, replace_bound};
 use super::drain::Drain;
 use super::hold::BACKLOG_BYTES;
+use super::known::remember;
+use super::rivals::is_role_settled;
+use super::source_archive::append_archived;
 use super::take_back::is_pending;
 use super::{FollowedEvent, HeldVolume, LogFollower, RoleError};
 use crate::locate::locate;
@@ -71,13 +73,7 @@ impl Switchover<'_> {
         if located.membership.source().is_some() {
             return Ok(false);
         }
-        let agrees = |segment| {
-            let known = located
-                .status(segment)
-                .and_then(|status| status.membership.as_ref());
-            known.is_some_and(|known| known.replication == located.membership.replication)
-        };
-        if QuorumSet::of(&located.membership).is_write_quorum(agrees) {
+        if is_role_settled(&located) {
             return Ok(true);
         }
         match HeldVolume::take(config, owner, Taker::Tool, false).await {
@@ -128,10 +124,20 @@ impl Switchover<'_> {
     }
 
     /// Makes the follower the primary, even if the source does not answer. If it does, it is fenced, and nothing is lost.
+    /// Otherwise the follower gets the rest of the source's archive.
     ///
     /// # Errors
     /// The follower cannot be taken, or its role cannot be saved.
     pub async fn promote(&self) -> Result<Promotion, RoleError> {
+        self.promote_with(true).await
+    }
+
+    /// Like [`Switchover::promote`], with a choice about the archive.
+    ///
+    /// # Errors
+    /// The same.
+    #[doc(hidden)]
+    pub async fn promote_with(&self, reads_archive: bool) -> Result<Promotion, RoleError> {
         let attempt = || async {
             let (follower, source) = self.check().await?;
             match is_pending(&follower, &source) {
@@ -167,7 +173,11 @@ impl Switchover<'_> {
         };
         (self.progress)("promoting the follower without the end of its source's log");
         let mut held = HeldVolume::take(self.follower, &self.owner, Taker::Relay, true).await?;
-        let (volume, end) = (held.attachment.volume, held.attachment.vdl);
+        if reads_archive {
+            self.take_archived(&held).await?;
+        }
+        let (volume, end) = (held.attachment.volume, held.appender.appended_to());
+        self.remember_source(&held, end).await;
         // Their readers may have seen commits that are lost.
         let mut dropped_slots = Vec::new();
         let drop_all =
@@ -184,6 +194,35 @@ impl Switchover<'_> {
             dropped_slots,
             bound: None,
         })
+    }
+
+    async fn take_archived(&self, held: &HeldVolume) -> Result<(), RoleError> {
+        let outcome = append_archived(held).await;
+        let (before, end) = (held.attachment.vdl, held.appender.appended_to());
+        if end > before {
+            held.wait_durable(end).await?;
+            (self.progress)(&format!(
+                "took the log from {before} to {end} from the source's archive"
+            ));
+        }
+        if let Err(problem) = outcome {
+            (self.progress)(&format!(
+                "warning: the source's archive may have more log: {problem}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// From now on, the former primary is missed until it follows this one. A failure must not hold up the change of roles.
+    async fn remember_source(&self, held: &HeldVolume, end: Lsn) {
+        let Some(source) = held.attachment.membership.source() else {
+            return;
+        };
+        if let Err(error) = remember(self.follower, source.clone(), String::new(), end).await {
+            (self.progress)(&format!(
+                "warning: the new primary will not remember the former one: {error}"
+            ));
+        }
     }
 
     /// Refuses what is bound to fail, before anything is disturbed. Returns the follower and the source.
@@ -248,7 +287,8 @@ impl Switchover<'_> {
             Copy::default()
                 .save(changes, &held.attachment, &self.follower.transport)
                 .await?;
-            replace_bound(&held, bound).await?;
+            let (replaced, ()) = tokio::join!(replace_bound(&held, bound), self.remember_source(&held, end));
+            replaced?;
             held.settle(promoted(&held.attachment, &lineage, end, false))
                 .await
         };

@@ -104,6 +104,12 @@ impl ServerList {
             && segments.all(|status| status.is_closed || status.lease_remaining.is_zero()))
     }
 
+    /// Returns the volume that this one followed when its members were located, which takes no quorum.
+    #[doc(hidden)]
+    pub fn source(&self) -> Option<VolumeId> {
+        self.membership.source().map(|source| source.volume)
+    }
+
     /// Returns the servers that have announced themselves in the last seconds, ordered by name.
     ///
     /// # Errors

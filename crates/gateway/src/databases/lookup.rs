@@ -69,7 +69,12 @@ async fn look_up(database: &Database, routes: &Routes, nodes: &mut Option<Nodes>
         *nodes = None;
     }
     let list = ServerList::locate(&write_config()?).await?;
-    let servers = list.running().await?;
+    let servers = list.running().await.inspect_err(|_| {
+        // A follower without a quorum must send writers on to the other region all the same.
+        database
+            .view
+            .send_if_modified(|view| std::mem::replace(&mut view.source, list.source()) != list.source());
+    })?;
     *nodes = Some(Nodes {
         list,
         version: table.source.version.clone(),

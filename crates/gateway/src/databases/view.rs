@@ -92,8 +92,7 @@ impl View {
         let is_settled = self
             .writer_lost_at
             .is_none_or(|at| now >= at + SWITCHOVER_TIMEOUT);
-        self.source
-            .filter(|_| is_settled && self.lookup_problem.is_none())
+        self.source.filter(|_| is_settled)
     }
 
     pub fn record_lookup(&mut self, reports: &[ServerReport], asked_at: Instant) {

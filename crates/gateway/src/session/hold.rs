@@ -16,7 +16,7 @@ use crate::routes::{Destination, Request};
 /// The bounds of the pause between two rounds of attempts. Any change of the view ends it.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
-/// How long to delay a reader for a current list of replicas.
+/// How long to delay a reader for a current list of replicas, and a follower's writer for its current role.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a replica before trying the next server.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
@@ -135,7 +135,7 @@ impl Hold<'_> {
             return Ok(());
         }
         // It may just have been promoted.
-        database.looked_up_since(self.began).await;
+        let _ = timeout(LOOKUP_TIMEOUT, database.looked_up_since(self.began)).await;
         let (view, name) = (database.view.borrow(), &database.name);
         let Some(source) = view.settled_source(Instant::now()) else {
             return Ok(());

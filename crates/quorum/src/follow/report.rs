@@ -12,9 +12,9 @@ pub const MAX_FOLLOWERS: usize = 16;
 /// The longest text in a report.
 pub const MAX_MESSAGE_BYTES: usize = 1024;
 /// How long a report shows that its relay is running.
-const CURRENT_FOR: Duration = Duration::from_secs(5);
-/// How long a source lists a silent follower, which may have been deleted.
-const LISTED_FOR: Duration = Duration::from_hours(24);
+pub(super) const CURRENT_FOR: Duration = Duration::from_secs(5);
+/// How long a source lists a silent follower that is not among its known ones.
+pub(super) const LISTED_FOR: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

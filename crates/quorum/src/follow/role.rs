@@ -63,6 +63,24 @@ pub fn is_handed_over(volume: VolumeId, membership: &Membership) -> bool {
     membership.source().is_some() && membership.lineage(volume).primary() == volume
 }
 
+/// Whether `winner` is to stay the primary and `loser` to follow it, if both are primaries. That holds in one direction at most.
+///
+/// The winner has succeeded the loser. If neither has succeeded the other, it is the only one that was promoted with loss, which is
+/// an operator's verdict on the other.
+#[doc(hidden)]
+pub fn supersedes(winner: &Replication, loser: &Replication) -> bool {
+    let (own, theirs) = (
+        winner.lineage.history().entries(),
+        loser.lineage.history().entries(),
+    );
+    let is_forced = |role: &Replication| role.forced_at == Some(role.lineage.since());
+    winner.source.is_none()
+        && loser.source.is_none()
+        && winner.lineage.common_end(&loser.lineage).is_valid()
+        && !theirs.starts_with(own)
+        && (own.starts_with(theirs) || (is_forced(winner) && !is_forced(loser)))
+}
+
 /// Why a follower cannot succeed its source without loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SwitchoverObstacle {
@@ -127,5 +145,44 @@ fn current(held: &Attachment) -> Replication {
             is_clone: is_clone(held.volume, &held.history),
             forced_at: None,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Lineage;
+
+    use super::*;
+
+    #[test]
+    fn of_two_primaries_the_successor_or_the_only_forced_one_stays() {
+        let primary = |lineage: &Lineage, is_forced: bool| Replication {
+            source: None,
+            lineage: lineage.clone(),
+            is_clone: false,
+            forced_at: is_forced.then(|| lineage.since()),
+        };
+        let verdicts =
+            |one: Replication, other: Replication| (supersedes(&one, &other), supersedes(&other, &one));
+        let east = Lineage::first(VolumeId::random());
+        let west = east.continued_by(VolumeId::random(), Lsn(100));
+        let east_again = east.continued_by(east.primary(), Lsn(100));
+        let unrelated = Lineage::first(VolumeId::random()).continued_by(VolumeId::random(), Lsn(8));
+        assert_eq!(
+            verdicts(primary(&west, true), primary(&east, false)),
+            (true, false)
+        );
+        assert_eq!(
+            verdicts(primary(&east_again, true), primary(&west, false)),
+            (true, false)
+        );
+        assert_eq!(
+            verdicts(primary(&east_again, true), primary(&west, true)),
+            (false, false)
+        );
+        assert_eq!(
+            verdicts(primary(&unrelated, true), primary(&east, false)),
+            (false, false)
+        );
     }
 }

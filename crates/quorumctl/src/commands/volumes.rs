@@ -205,7 +205,14 @@ pub async fn delete(invocation: &Invocation<'_>, delete: &Delete) -> Result<bool
     if !delete.yes {
         confirm(volume)?;
     }
+    let observed = client::observe_volume(&config).await.ok();
     let deleted = delete_volume(&config, volume).await?;
+    if let Some(source) = observed
+        .as_ref()
+        .and_then(|observed| observed.membership.source())
+    {
+        super::follower::leave_source(invocation, source, volume).await;
+    }
     if invocation.json {
         print_json(
             &json!({ "volume": volume, "deleted_segments": deleted.segments, "remaining": deleted.remaining }),

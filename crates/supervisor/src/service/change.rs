@@ -64,7 +64,7 @@ impl Service {
             let record = database.record();
             service.check_storage(&record.name, &change).await?;
             let Change {
-                policy,
+                policy: policy_change,
                 parameters,
                 hba,
                 ident,
@@ -73,7 +73,7 @@ impl Service {
                 shares,
                 without_archive,
             } = change;
-            let policy = record.policy.clone().with(policy)?;
+            let policy = record.policy.clone().with(policy_change.clone())?;
             if policy.is_managed && !record.policy.is_managed {
                 service.installed(Some(record.postgres.into()))?;
                 service.refuse_foreign_writer(&record).await?;
@@ -98,7 +98,10 @@ impl Service {
                 restarts = (!pending.is_empty() || has_fallen_back) && !defer_restart && policy.is_managed;
             }
             let (is_managed, volumes) = (policy.is_managed, &service.parts.volumes);
-            service.update(&database, |record| record.policy = policy).await?;
+            let apply = |newest: &mut Record| {
+                newest.policy = newest.policy.clone().with(policy_change).unwrap_or(policy)
+            };
+            service.update(&database, apply).await?;
             if let Some(quota_bytes) = quota_bytes {
                 volumes.set_quota(record.volume, quota_bytes).await?;
             }

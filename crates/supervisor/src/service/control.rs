@@ -1,11 +1,11 @@
 //! The task of one database: collect reports, decide, carry the commands out. While the database sleeps, so does the task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use agent::messages::{Credentials, Phase, Report, Spec};
+use agent::messages::{Credentials, Phase, Report, Spec, StartAs};
 use api::Problem;
 use client::lease_clock;
 use tokio::time::{sleep, timeout};
@@ -37,6 +37,8 @@ struct Control<'a> {
     /// The nodes list a writer for a moment after its end.
     last_writer: Option<ComputeId>,
     urgent_since: Option<Instant>,
+    /// The parameters for which a follower's replicas await a restart, and the replicas that are replaced for them.
+    pending_restarts: (BTreeSet<String>, BTreeSet<Slot>),
     /// The last command and its outcome, so that repetitions are not logged.
     logged: Option<(Command, Result<(), Problem>)>,
 }
@@ -50,6 +52,7 @@ pub(super) async fn run(parts: Arc<Parts>, database: Arc<Database>) {
         specs: BTreeMap::new(),
         last_writer: None,
         urgent_since: None,
+        pending_restarts: Default::default(),
         logged: None,
     };
     tokio::select! {
@@ -119,7 +122,9 @@ impl Control<'_> {
     async fn round(&mut self) -> Duration {
         let database = self.database;
         let round = database.rounds.fetch_add(1, SeqCst) + 1;
-        let computes = self.parts.driver.reports(database.volume).await;
+        let mut computes = self.parts.driver.reports(database.volume).await;
+        let is_follower = self.parts.volumes.source(database.volume).is_some();
+        self.mark_pending_restarts(&mut computes, is_follower);
         // In this order, because a creation ends its demand after it has changed the record.
         let (is_wanted, record) = (database.writer_demand.exists(), database.record());
         // A pod may need longer for its image than one attempt waits.
@@ -131,7 +136,7 @@ impl Control<'_> {
                 && (record.stage == Stage::Ready || (record.stage == Stage::Creating && is_pursued)),
             is_wanted,
             needs_replica: database.replica_demand.exists(),
-            is_follower: self.parts.volumes.source(database.volume).is_some(),
+            is_follower,
             computes: &computes,
             lease: self.lease(&record, &computes),
             machine_cores: self.machine_cores,
@@ -153,6 +158,12 @@ impl Control<'_> {
         self.configure(&record, &computes).await;
         database.status.send_replace(status);
         for command in commands {
+            if matches!(command, Command::Start(_, StartAs::Writer))
+                && record.stage != Stage::Creating
+                && !self.parts.volumes.may_start_writer(record.volume).await
+            {
+                continue;
+            }
             let outcome = self.execute(&record, command).await;
             match (command, &outcome) {
                 (Command::Start(slot, _), Err(problem)) => {
@@ -172,6 +183,25 @@ impl Control<'_> {
             self.log(&record, command, outcome);
         }
         pause
+    }
+
+    /// A follower gets its parameters from its source, and no command restarts its replicas for them. So those that run when a
+    /// restart becomes pending are replaced. Later ones are not, in case a restart does not help.
+    fn mark_pending_restarts(&mut self, computes: &mut BTreeMap<Slot, Report>, is_follower: bool) {
+        let names = computes
+            .values()
+            .filter(|_| is_follower)
+            .flat_map(|report| &report.pending_restart);
+        let names = BTreeSet::from_iter(names.cloned());
+        let (known, outdated) = &mut self.pending_restarts;
+        if !names.is_subset(known) {
+            outdated.extend(computes.keys());
+        }
+        *known = names;
+        outdated.retain(|slot| is_follower && computes.contains_key(slot));
+        for (slot, report) in computes {
+            report.is_outdated |= outdated.contains(slot) && !report.pending_restart.is_empty();
+        }
     }
 
     fn decide(&self, situation: &Situation<'_>, round: u64) -> (Vec<Command>, Status) {

@@ -1,6 +1,7 @@
 //! The operations that change nothing. None of them wakes a database.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use agent::messages::Phase;
 use api::{
@@ -13,6 +14,9 @@ use super::Service;
 use super::change::require_complete;
 use super::database::{Database, Status, compute_name};
 use crate::record::{Record, Stage};
+
+/// How long a request for the URI waits for the other region of a database.
+const PASSWORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Service {
     pub async fn list(&self) -> Result<Vec<api::Database>, Problem> {
@@ -41,7 +45,10 @@ impl Service {
     }
 
     pub async fn access(&self, name: &DatabaseName) -> Result<Access, Problem> {
-        let record = self.find(name).await?.record();
+        let database = self.find(name).await?;
+        // If the other region does not answer, this one's password is the best that is known.
+        drop(self.copy_password(database.record(), PASSWORD_TIMEOUT).await);
+        let record = database.record();
         require_complete(&record).map(|()| self.access_of(&record))
     }
 

@@ -10,6 +10,8 @@ use crate::record::Record;
 
 /// How often to check whether the password of a follower's source has been replaced.
 const PASSWORD_INTERVAL: Duration = Duration::from_secs(10);
+/// How long that check waits for the other region.
+const SOURCE_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Service {
     /// Checks that a database can have a writer in this region.
@@ -29,14 +31,20 @@ impl Service {
             tokio::time::sleep(PASSWORD_INTERVAL).await;
             let records = self.all().into_iter().map(|database| database.record());
             // The relay reports a source that does not answer.
-            join_all(records.map(|record| self.copy_password(record))).await;
+            join_all(records.map(|record| self.copy_password(record, SOURCE_TIMEOUT))).await;
         }
     }
 
-    async fn copy_password(&self, own: Record) -> Result<(), Problem> {
+    /// Takes over a later password from the source, or from the former primary, which may have set one just before a switchover.
+    pub(super) async fn copy_password(&self, own: Record, timeout: Duration) -> Result<(), Problem> {
         let volumes = &self.parts.volumes;
-        if let Some(source) = volumes.source(own.volume)
-            && let Some(theirs) = volumes.source_record(&source).await?
+        let source = match volumes.source(own.volume) {
+            None => volumes.predecessor(own.volume).await,
+            source => source,
+        };
+        if let Some(source) = source
+            && let Ok(found) = tokio::time::timeout(timeout, volumes.source_record(&source)).await
+            && let Some(theirs) = found?
             && theirs.password_generation > own.password_generation
         {
             let copy = move |record: &mut Record| {

@@ -65,6 +65,7 @@ impl Service {
         tokio::spawn(service.parts.volumes.clone().keep_healing());
         tokio::spawn(service.parts.volumes.clone().keep_growing());
         tokio::spawn(service.parts.volumes.clone().keep_relaying());
+        tokio::spawn(service.parts.volumes.clone().keep_one_primary());
         tokio::spawn(service.clone().keep_copying_passwords());
         tokio::spawn(service.clone().keep_discovering());
         service
@@ -107,10 +108,7 @@ impl Service {
         database: &Database,
         change: impl FnOnce(&mut Record),
     ) -> Result<(), Problem> {
-        let mut record = database.record();
-        change(&mut record);
-        // Also if nothing changes: an earlier save may have failed, and still have reached a node.
-        self.parts.volumes.save(&record).await?;
+        let record = self.parts.volumes.amend(database.record(), change).await?;
         self.publish(database, record);
         Ok(())
     }

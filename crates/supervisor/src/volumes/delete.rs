@@ -6,11 +6,14 @@
 use std::time::Duration;
 
 use api::Problem;
-use client::{DeleteError, delete_volume};
-use types::VolumeId;
+use client::{DeleteError, delete_volume, forget_follower};
+use types::{SourceVolume, VolumeId};
 
 use super::Volumes;
 use crate::record::{Record, Stage};
+
+/// How long a deletion waits for the source of a follower.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Volumes {
     /// Deletes a volume and frees its name, even if two of its nodes are down.
@@ -28,6 +31,9 @@ impl Volumes {
             .await?;
         }
         self.0.relays.stop(volume).await;
+        if let Some(source) = self.source(volume) {
+            self.leave_source(&source, volume).await;
+        }
         match delete_volume(&self.config(Some(volume))?, volume).await {
             Ok(_) => {}
             Err(error @ DeleteError::OwnerAlive(_)) => return Err(Problem::conflict(error)),
@@ -38,6 +44,18 @@ impl Volumes {
             }
         }
         self.catalog().mark_deleted(volume).map_err(Problem::unavailable)
+    }
+
+    /// Makes a source forget its follower. Otherwise its `doctor` names the command for that.
+    async fn leave_source(&self, source: &SourceVolume, follower: VolumeId) {
+        let leaving = async {
+            forget_follower(&self.source_config(source).ok()?, follower)
+                .await
+                .ok()
+        };
+        if !matches!(tokio::time::timeout(SOURCE_TIMEOUT, leaving).await, Ok(Some(_))) {
+            tracing::warn!(%follower, source = %source.volume, "the source may still miss its deleted follower");
+        }
     }
 
     /// Whether a deletion would leave fewer segments than a read quorum, so that it needs no record.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::{Diagnosis, Problem};
-use client::{ClientConfig, NodeWatch, save_record};
+use client::{ClientConfig, LocatedVolume, NodeWatch, save_record, with_name_lock};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as AsyncMutex, watch};
 use types::{PgMajor, SourceVolume, VolumeId, VolumeName};
 
 use super::catalog::Catalog;
 use super::relays::Relays;
+use super::rivals::Followers;
 use super::servers::ServerLists;
 use super::steps::Steps;
 use super::survey::Survey;
@@ -53,6 +54,7 @@ pub(super) struct Shared {
     /// The source of each follower, as of the last survey that a read quorum of it has answered.
     pub sources: watch::Sender<BTreeMap<VolumeId, SourceVolume>>,
     pub relays: Relays,
+    pub followers: Followers,
     catalog: Mutex<Catalog>,
 }
 
@@ -71,6 +73,7 @@ impl Volumes {
             steps: Steps::default(),
             sources: watch::Sender::default(),
             relays: Relays::default(),
+            followers: Followers::default(),
         })))
     }
 
@@ -82,9 +85,14 @@ impl Volumes {
     /// Returns the records of all databases. One is left out only if its volume is certainly gone. Opens no segment.
     ///
     /// # Errors
-    /// `unavailable` if too few nodes answer; `conflict` if they have only databases of other keys.
+    /// `unavailable` if most nodes are silent and the others have no database; `conflict` if they have only databases of other keys.
     pub async fn discover(&self) -> Result<Vec<Record>, Problem> {
-        self.refresh().await?;
+        let survey = self.learn().await?;
+        // Spares that do not run yet must not keep a database from waking.
+        let is_found = |located: &LocatedVolume| located.has_write_quorum() && located.record().is_some();
+        if !survey.located.values().any(is_found) {
+            survey.check_answered()?;
+        }
         let records = self.cached();
         match self.catalog().unusable.values().next() {
             Some(problem) if records.is_empty() => {
@@ -105,6 +113,53 @@ impl Volumes {
             return Ok(());
         }
         saved
+    }
+
+    /// Changes the newest record under a lock of the nodes, so that a change by a second supervisor stays. Returns the result.
+    pub(crate) async fn amend(
+        &self,
+        known: Record,
+        change: impl FnOnce(&mut Record),
+    ) -> Result<Record, Problem> {
+        let volume = known.volume;
+        let mut config = self.config(Some(volume))?;
+        if let Some(located) = self.last_located(volume) {
+            config.nodes = Vec::from_iter(
+                located
+                    .membership
+                    .members
+                    .into_iter()
+                    .map(|member| member.address),
+            );
+        }
+        let lock: VolumeName = format!("record-{}", volume.0.simple())
+            .parse()
+            .map_err(Problem::invalid)?;
+        let amending = async {
+            self.learn().await?;
+            let newest = self.catalog().get(volume).cloned();
+            // A deletion may have begun without a saved record.
+            let mut record = newest.filter(|_| known.stage != Stage::Deleting).unwrap_or(known);
+            let was_deleting = record.stage == Stage::Deleting;
+            change(&mut record);
+            if was_deleting && record.stage != Stage::Deleting {
+                return Err(Problem::conflict(format!(
+                    "database {} is being deleted",
+                    record.name
+                )));
+            }
+            // Also if nothing changes: an earlier save may have failed, and still have reached a node.
+            self.save(&record).await.map(|()| record)
+        };
+        let amended = with_name_lock(&config, &lock, amending).await;
+        amended.map_err(|_| {
+            Problem::unavailable("a second supervisor is changing the database: stop one of the two")
+        })?
+    }
+
+    /// Returns a volume as of the last survey.
+    pub(super) fn last_located(&self, volume: VolumeId) -> Option<LocatedVolume> {
+        self.0.last_survey.lock().as_ref()?.located.get(&volume).cloned()
     }
 
     /// Returns the volume with this UUID or name, and its major version.
@@ -148,10 +203,16 @@ impl Volumes {
 
     /// Updates the catalog with a new survey, which most nodes must answer.
     pub(super) async fn refresh(&self) -> Result<Arc<Survey>, Problem> {
+        let survey = self.learn().await?;
+        survey.check_answered().map(|()| survey)
+    }
+
+    /// Updates the catalog with a new survey.
+    async fn learn(&self) -> Result<Arc<Survey>, Problem> {
         let survey = self.survey(Duration::ZERO).await?;
         let gone = self.catalog().update(&survey);
         gone.into_iter().for_each(|volume| self.0.keys.forget(volume));
-        survey.check_answered().map(|()| survey)
+        Ok(survey)
     }
 
     /// Returns the volumes with this name, apart from deleted ones.

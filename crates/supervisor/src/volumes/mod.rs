@@ -23,6 +23,7 @@ mod point_in_time;
 mod quorumctl;
 mod regions;
 mod relays;
+mod rivals;
 mod servers;
 mod steps;
 mod storage;

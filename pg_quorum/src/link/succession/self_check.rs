@@ -91,6 +91,14 @@ impl SelfCheck {
         details
             .obstacles
             .extend(pgdata::tablespace_obstacles(&self.layout, self.volume));
+        // A follower's replica cannot be compared with the writer, which may have been restarted for them.
+        let pending = crate::configuration::pending_restart();
+        if !pending.is_empty() && shared::state().succession.is_follower() {
+            details.obstacles.push(format!(
+                "it would write with former values of {}: restart it",
+                pending.join(", ")
+            ));
+        }
         if settings::follows_only_nodes() && !shared::state().succession.is_follower() {
             details.warnings.push(
                 "it cannot connect to a writer, and gets the log later from the storage nodes: set primary_conninfo".to_owned(),

@@ -120,6 +120,7 @@ const ONLY_FAILING: &[Run] = &[
     (StatusOnly, "follower switchover", ""),
     (StatusOnly, "follower promote", "--accept-loss"),
     (StatusOnly, "follower rejoin", "--source NODES"),
+    (StatusOnly, "follower remove", "VOLUME"),
     (StatusOnly, "volume upgrade", "--to 18 -D upgraded"),
     (StatusOnly, "volume rebuild", ""),
     (StatusOnly, "archive init", ""),

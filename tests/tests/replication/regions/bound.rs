@@ -47,7 +47,7 @@ fn with_zero_a_promotion_loses_no_acknowledged_commit_although_the_old_primary_r
     load.wait_for_progress(100, PATIENCE);
 
     regions.link.cut();
-    regions[WEST].run("follower promote --accept-loss");
+    regions[WEST].run("follower promote --accept-loss --skip-archive");
     let west = regions.add_writer(WEST);
     wait_until(&east, COMMITS_WAIT);
     load.ask_to_stop();
@@ -86,7 +86,7 @@ fn with_a_time_commits_stop_and_all_lost_ones_lie_within_it() {
 
     regions.link.cut();
     wait_until(&east, COMMITS_WAIT);
-    regions[WEST].run("follower promote --accept-loss");
+    regions[WEST].run("follower promote --accept-loss --skip-archive");
     east.stop(ShutdownMode::Fast).unwrap();
     let commits = load.join().unwrap();
     let west = regions.add_writer(WEST);
@@ -210,7 +210,7 @@ fn a_switchover_turns_the_bound_around_and_a_promotion_clears_it() {
 
     // The east's segments still have the bound from before the switchover.
     regions[EAST].wait_for_state("streaming");
-    regions[EAST].run("follower promote --accept-loss");
+    regions[EAST].run("follower promote --accept-loss --skip-archive");
     wait_until(&east, "NOT pg_is_in_recovery()");
     regions.link.cut();
     sql::execute(&mut sql::connect(&east.uri()), "INSERT INTO t VALUES (1)");

@@ -55,7 +55,7 @@ fn diverge(regions: &mut Regions) -> (Server, Server) {
         &east,
         "INSERT INTO t VALUES (10); INSERT INTO t VALUES (20); BEGIN; INSERT INTO t VALUES (40); ROLLBACK",
     );
-    regions[WEST].run("--volume shop follower promote --accept-loss");
+    regions[WEST].run("--volume shop follower promote --accept-loss --skip-archive");
     let west = regions.add_writer(WEST);
     execute(&west, "INSERT INTO t VALUES (2)");
     regions.link.restore();
@@ -74,7 +74,7 @@ fn each_acknowledged_commit_is_in_the_primary_or_the_lost_clone() {
     let before_cut = east_load.acknowledged_transactions();
     catch_up(&regions[WEST], "shop", &east);
     regions.link.cut();
-    regions[WEST].run("follower promote --accept-loss");
+    regions[WEST].run("follower promote --accept-loss --skip-archive");
     let west = regions.add_writer(WEST);
     let mut new = old.of_clone(before_cut);
     let west_load = new.start(&west, 2);
@@ -229,7 +229,7 @@ fn a_volume_that_ends_before_the_fork_only_changes_its_source() {
         lsn(&regions[WEST].status()["relay"]["vdl"]) >= end
     });
     regions.link.cut();
-    regions[WEST].run("follower promote --accept-loss");
+    regions[WEST].run("follower promote --accept-loss --skip-archive");
     let west = regions.add_writer(WEST);
     execute(&west, "INSERT INTO t VALUES (1)");
     regions.link.restore();
@@ -263,7 +263,7 @@ fn regions_with_tls_and_tokens_switch_over_and_rejoin() {
     catch_up(&regions[EAST], "shop", &west);
 
     regions.link.cut();
-    regions[EAST].run("--volume shop follower promote --accept-loss");
+    regions[EAST].run("--volume shop follower promote --accept-loss --skip-archive");
     let east = regions.add_writer(EAST);
     execute(&east, "INSERT INTO t VALUES (2)");
     execute(&west, "INSERT INTO t VALUES (10)");

@@ -58,7 +58,7 @@ fn killed_relays_nodes_and_writers_leave_no_hole() {
     catch_up(&regions);
 
     regions.link.cut();
-    regions[WEST].run("follower promote --accept-loss");
+    regions[WEST].run("follower promote --accept-loss --skip-archive");
     ledger.check(&mut sql::connect(&regions.add_writer(WEST).uri()));
 }
 

@@ -323,7 +323,10 @@ fn a_far_replica_shows_nothing_that_a_promotion_loses() {
 
     // A promotion needs four nodes, so it finds the commit on one of them, or loses it. Either way, the replicas agree with it.
     (0..3).for_each(|node| regions[WEST].cluster.start_node(node));
-    regions[WEST].run(&format!("follower promote --accept-loss --to {}", west.name()));
+    regions[WEST].run(&format!(
+        "follower promote --accept-loss --skip-archive --to {}",
+        west.name()
+    ));
     execute(&east, "INSERT INTO t VALUES (1000)");
     execute(&west, "INSERT INTO t VALUES (2)");
     let sum = sql::value(&mut sql::connect(&west.uri()), "SELECT sum(a) FROM t");
@@ -341,7 +344,7 @@ fn a_replica_refuses_the_writer_of_another_volume() {
     execute(&east, "CREATE TABLE t AS SELECT 1 AS a");
     wait_until(&west, "sum(a) = 1 FROM t");
     regions.link.cut();
-    regions[WEST].run("follower promote --accept-loss");
+    regions[WEST].run("follower promote --accept-loss --skip-archive");
     regions.link.restore();
     execute(&west, "INSERT INTO t SELECT 0 FROM generate_series(1, 100000)");
     let moved = Settings::default()

@@ -266,7 +266,7 @@ fn a_switchover_keeps_subscriptions_slots_and_tablespaces() {
     east.account
         .create_dir(Path::new(&location))
         .expect("create the location");
-    regions[EAST].run("follower promote --accept-loss");
+    regions[EAST].run("follower promote --accept-loss --skip-archive");
     let promoted = regions.add_writer(EAST);
     wait_until(
         &promoted,

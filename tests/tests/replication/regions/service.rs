@@ -170,6 +170,9 @@ fn both_supervisors_and_gateways_follow_a_switchover_and_the_way_back() {
 
     west.run(&["delete", "shop", "--yes"]);
     assert_eq!(west.database::<Vec<Database>>(&["list"]), []);
+    east.wait_until("shop", "no follower", |database| {
+        database.regions.followers.is_empty()
+    });
 }
 
 #[test]
@@ -227,4 +230,114 @@ fn a_follower_under_another_authority_gets_a_writer_when_it_is_promoted() {
     });
     west.psql(&there(&source.uri), "INSERT INTO t VALUES (3)");
     assert_eq!(west.psql(&there(&source.uri), "SELECT count(*) FROM t"), "3");
+}
+
+/// Ends the supervisor, gateway, computes and nodes of a region.
+fn lose(service: &mut Service) {
+    service
+        .supervisor
+        .discard()
+        .expect("kill supervisor, gateway and computes");
+    (0..6).for_each(|node| service.cluster.kill_node(node));
+}
+
+#[test]
+fn a_region_that_returns_after_a_promotion_acknowledges_nothing() {
+    let mut pair = Pair::start("regions-returned", true);
+    let follower: Access = pair.west.database(&["adopt", "shop"]);
+    wait_for_rows(&pair.west, &follower.reader_uri, 1);
+    lose(&mut pair.east);
+    pair.run(&pair.west, "--volume shop follower promote --accept-loss")
+        .unwrap();
+    wait_for("the new primary writes", TIMEOUT, || {
+        pair.west
+            .try_psql(&follower.uri, "INSERT INTO t VALUES (2)")
+            .is_ok()
+    });
+
+    // The old region must find out by itself, although its supervisor starts before its nodes.
+    pair.west.kill_supervisor();
+    let writers = writers_started(&pair.east);
+    pair.east.start_supervisor();
+    pair.east.start_gateway(0);
+    (0..6).for_each(|node| pair.east.cluster.start_node(node));
+    let Pair { east, west, source } = &pair;
+    let (near, far) = (east.gateways[0].address(), west.gateways[0].address());
+    east.psql(
+        &source.uri.replace(&near, &format!("{near},{far}")),
+        "INSERT INTO t VALUES (3)",
+    );
+    assert_eq!(west.psql(&follower.uri, "SELECT count(*) FROM t"), "3");
+    east.wait_until("shop", "its new role", |database| {
+        database.regions.role == Role::Follower
+    });
+    assert_eq!(writers_started(east), writers);
+}
+
+#[test]
+fn a_new_primary_fences_the_old_one_when_its_nodes_return() {
+    let mut pair = Pair::start("regions-fenced", true);
+    let follower: Access = pair.west.database(&["adopt", "shop"]);
+    wait_for_rows(&pair.west, &follower.reader_uri, 1);
+    lose(&mut pair.east);
+    pair.run(&pair.west, "--volume shop follower promote --accept-loss")
+        .unwrap();
+    (0..6).for_each(|node| pair.east.cluster.start_node(node));
+    wait_for("the old primary follows", TIMEOUT, || {
+        pair.run(&pair.east, "--json --volume shop volume show")
+            .is_ok_and(|shown| shown.contains(r#""follower""#))
+    });
+}
+
+#[test]
+fn a_switchover_keeps_parameters_quota_and_password() {
+    let mut pair = Pair::start("regions-settings", true);
+    let Pair { east, west, source } = &pair;
+    let follower: Access = west.database(&["adopt", "shop"]);
+    wait_for_rows(west, &follower.reader_uri, 1);
+    east.run(&[
+        "set",
+        "shop",
+        "--quota",
+        "1GB",
+        "track_commit_timestamp=on",
+        "pg_quorum.writable_readers=on",
+    ]);
+    wait_for_value(west, &follower.reader_uri, "SHOW track_commit_timestamp", "on");
+    wait_for("a reader of the follower writes", TIMEOUT, || {
+        west.try_psql(&follower.reader_uri, "INSERT INTO t VALUES (2)")
+            .is_ok()
+    });
+    assert_eq!(east.psql(&source.uri, "SELECT count(*) FROM t"), "2");
+
+    wait_until_streaming(west);
+    pair.wait_for_archive(west);
+    east.run(&["reset-password", "shop"]);
+    pair.run(west, "--volume shop follower switchover").unwrap();
+    let uri = west.database::<Access>(&["uri", "shop"]).uri;
+    let has_time = "SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL FROM t WHERE n = 2";
+    assert_eq!(west.psql(&uri, has_time), "t");
+    assert_eq!(west.psql(&uri, "SHOW track_commit_timestamp"), "on");
+    let shown = pair.run(west, "--json --volume shop volume show").unwrap();
+    assert_eq!(
+        serde_json::from_str::<serde_json::Value>(&shown).unwrap()["quota_bytes"],
+        1 << 30
+    );
+
+    // A follower without a quorum says so, and its gateway sends writers on without holding them.
+    wait_until_streaming(east);
+    (0..3).for_each(|node| pair.east.cluster.kill_node(node));
+    let Pair { east, west, .. } = &pair;
+    east.kill_gateway(0);
+    east.start_gateway(0);
+    let near = uri.replace(&west.gateways[0].address(), &east.gateways[0].address());
+    let refusal = east.try_psql(&near, "SELECT").unwrap_err();
+    assert!(refusal.contains("has only readers here"), "{refusal}");
+    west.wait_until("shop", "the follower's trouble", |database| {
+        database
+            .regions
+            .followers
+            .iter()
+            .any(|it| it.relay.state == RelayState::Disconnected)
+    });
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use archive::Timestamp;
 use client::{Attachment, ClientConfig, locate_volume, observe_volume, read_wal};
+use quorum::follow::FollowerState;
 use types::Lsn;
 use wal::{Record, Rmgr, WalSplitter, first_record_boundary, transaction_time};
 
@@ -16,6 +17,8 @@ const STEP_BYTES: u64 = 16 << 20;
 /// How long to wait for the nodes to learn that the last commit is durable, and how often to ask.
 const VDL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
+/// How long a commit may take to show in the end that a source offers to its followers.
+const SOURCE_DELAY: Duration = Duration::from_secs(1);
 
 /// A `TimestampTz` after every transaction: about the year 4000.
 const FAR_FUTURE: i64 = 1 << 56;
@@ -41,10 +44,15 @@ struct Search {
 
 /// Returns the positions at which the volume has exactly the transactions before the first one that ended after `time`.
 pub async fn find(config: &ClientConfig, time: Timestamp) -> Result<RangeInclusive<Lsn>> {
+    let has_heard = has_heard_source(config, time).await?;
     let (volume, is_complete) = observe_all_commits(config).await?;
     let (search, last_end) = search_back(&volume, config, time).await?;
     if search.before_later.is_none() {
         ensure!(time <= Timestamp::now(), "{time} has not been reached");
+        ensure!(
+            has_heard,
+            "the volume is a follower, and may lack commits from before {time}: use the primary, or wait until the follower has caught up"
+        );
         ensure!(
             is_complete,
             "the end of the log is not known to be durable: start the volume's writer, or leave out --time"
@@ -98,6 +106,33 @@ async fn search_back(volume: &Attachment, config: &ClientConfig, time: Timestamp
         if let Some(last_end) = search.last_end {
             return Ok((search, last_end));
         }
+    }
+}
+
+/// Whether the volume is a primary, or has all that its primary had at some moment after `time`.
+async fn has_heard_source(config: &ClientConfig, time: Timestamp) -> Result<bool> {
+    let began = Instant::now();
+    loop {
+        let located = locate_volume(config).await?;
+        let Some(source) = located.membership.source() else {
+            return Ok(true);
+        };
+        // A source that is a follower itself may lag too.
+        let is_direct = located.membership.lineage(located.volume).primary() == source.volume;
+        let relay = located
+            .relay_report()
+            .filter(|relay| is_direct && relay.is_current());
+        let Some(relay) = relay.filter(|relay| relay.report.state == FollowerState::Streaming) else {
+            return Ok(false);
+        };
+        let uncertainty = relay.age + relay.report.source_silence + relay.report.lag + SOURCE_DELAY;
+        if Timestamp::now().since(time) >= uncertainty {
+            return Ok(true);
+        }
+        if began.elapsed() >= VDL_TIMEOUT {
+            return Ok(false);
+        }
+        tokio::time::sleep(POLL).await;
     }
 }
 

@@ -1,8 +1,10 @@
 //! The check of a follower, and of a volume that has followers. It asks no node of the other region.
 
+use std::time::Duration;
+
 use api::{Follower, Relay, RelayState, Source};
 use client::LocatedVolume;
-use quorum::follow::is_handed_over;
+use quorum::follow::{FollowerListing, FollowerState, is_handed_over};
 use quorum::succession::ServerReport;
 
 use super::finding::{Check, Finding};
@@ -10,6 +12,8 @@ use crate::regions::{describe, follower_text, relay_text};
 
 /// How far a follower may be behind under load.
 const MAX_LAG_MS: u64 = 60_000;
+/// How far a follower may be behind its bound, for the round trip between the regions.
+const BOUND_GRACE: Duration = Duration::from_secs(2);
 const RUN_RELAY: &str = "start the supervisor of this region, or quorumctl follower run";
 const FINISH_SWITCHOVER: &str =
     "repeat quorumctl follower switchover in the region that is to be the primary";
@@ -27,16 +31,14 @@ pub fn examine(located: &LocatedVolume) -> Vec<Finding> {
             ));
         }
     }
-    findings.extend(regions.followers.iter().map(follower));
+    findings.extend(regions.followers.iter().map(|it| follower(located, it)));
     if let Some(bound) = regions.loss_bound {
-        let mut followers = regions.followers.iter();
-        if !followers.any(|it| it.volume == bound.follower && it.relay.state == RelayState::Streaming) {
+        let listings = located.followers();
+        let listing = listings.iter().find(|it| it.report.volume.0 == bound.follower);
+        if let Some(reason) = blocks_commits(listing, Duration::from_millis(bound.max_loss_ms)) {
             findings.push(Finding::problem(
                 Check::Regions,
-                format!(
-                    "commits wait for follower {}, which is not streaming",
-                    bound.follower
-                ),
+                format!("commits wait for follower {}, {reason}", bound.follower),
                 "bring it back, or lift the bound: quorumctl follower set --max-loss off",
             ));
         }
@@ -108,7 +110,34 @@ fn own_relay(located: &LocatedVolume, source: &Source, followers: &[Follower]) -
     }
 }
 
-fn follower(follower: &Follower) -> Finding {
+/// Returns why the follower that a bound names keeps commits waiting for more than a round trip.
+fn blocks_commits(listing: Option<&FollowerListing>, max_loss: Duration) -> Option<&'static str> {
+    match listing.filter(|it| it.is_current() && it.report.state == FollowerState::Streaming) {
+        None => Some("which is not streaming"),
+        Some(listing) if !listing.may_write => Some("whose relay has no token that may write to this volume"),
+        Some(listing) if listing.lag() > max_loss + BOUND_GRACE => {
+            Some("which is further behind than the bound allows")
+        }
+        Some(_) => None,
+    }
+}
+
+fn follower(located: &LocatedVolume, follower: &Follower) -> Finding {
+    let is_superseded = located.membership.replication.as_ref().is_some_and(|role| {
+        let entries = role.lineage.history().entries();
+        role.forced_at == Some(role.lineage.since())
+            && entries.iter().any(|entry| entry.epoch.writer == follower.volume)
+    });
+    if is_superseded && follower.relay.state == RelayState::Silent {
+        return Finding::problem(
+            Check::Regions,
+            format!(
+                "the former primary {} has not been heard since the promotion, and may take commits",
+                follower.volume
+            ),
+            "when its nodes answer, run quorumctl follower rejoin there; if it is gone for good, run quorumctl follower remove here",
+        );
+    }
     judge(format!("follower {}", follower_text(follower)), &follower.relay)
 }
 
@@ -121,12 +150,12 @@ fn judge(message: String, relay: &Relay) -> Finding {
             "wait until it has caught up; check the link between the regions, and the follower's disks"
         }
         RelayState::Disconnected => {
-            "check the link between the regions, the source's nodes, and the relay's credentials for them"
+            "check the link between the regions, the nodes of both, and the relay's credentials for the source"
         }
         RelayState::Diverged => "run quorumctl follower rejoin in the follower's region",
         RelayState::Gap => "delete the follower, and create it again",
         RelayState::Silent => {
-            "check its relay and the link between the regions; if it was promoted, run quorumctl follower rejoin here. A deleted one is listed for a day"
+            "check its relay and the link between the regions; if it was promoted, run quorumctl follower rejoin here. If it is gone for good, run quorumctl follower remove"
         }
     };
     Finding::problem(Check::Regions, message, remedy)

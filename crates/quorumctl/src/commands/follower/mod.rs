@@ -4,6 +4,7 @@ mod checks;
 mod create;
 pub mod guards;
 mod rejoin;
+mod remove;
 mod run;
 mod seed;
 mod set;
@@ -18,6 +19,7 @@ use clap::Subcommand;
 use client::{ClientConfig, HeldVolume, LocatedVolume, NodeWatch, VolumeList};
 use types::{Owner, SourceVolume};
 
+pub use remove::leave_source;
 pub use seed::Followed;
 
 use crate::invocation::Invocation;
@@ -39,6 +41,8 @@ pub enum FollowerCommand {
     Rejoin(rejoin::Rejoin),
     /// Bound what the promotion of this follower can lose, or lift that bound
     Set(set::Set),
+    /// Make this volume forget a follower or a former primary that is gone for good
+    Remove(remove::Remove),
 }
 
 /// `volume` is the text of `--volume`, which a rejoin resolves by itself.
@@ -50,6 +54,7 @@ pub async fn run(
     match command {
         FollowerCommand::Create(command) => create::run(invocation, command).await,
         FollowerCommand::Rejoin(command) => rejoin::run(invocation, command, volume).await,
+        FollowerCommand::Remove(command) => remove::run(invocation, command).await,
         FollowerCommand::Run(command) => run::run(invocation, command).await,
         FollowerCommand::Set(command) => set::run(invocation, command).await,
         FollowerCommand::Status => status::run(invocation).await,

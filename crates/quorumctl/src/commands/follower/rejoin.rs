@@ -127,6 +127,9 @@ pub async fn run(invocation: &Invocation<'_>, command: &Rejoin, volume: Option<&
         })
     };
     let rejoined = outcome.await?;
+    if let Some(replaced) = rejoined.replaced {
+        super::leave_source(invocation, &source.source(), replaced).await;
+    }
     match invocation.json {
         true => print_json(&rejoined)?,
         false => print_text(&describe(&rejoined))?,

@@ -68,11 +68,16 @@ impl Report {
     }
 
     fn cells(&self) -> [String; 4] {
+        let if_known = |text: String| {
+            self.source_vdl
+                .as_ref()
+                .map_or_else(|| "unknown".to_owned(), |_| text)
+        };
         [
             self.state.to_owned(),
             self.vdl.clone(),
-            bytes(self.lag_bytes),
-            format!("{:.3} s", self.lag_seconds),
+            if_known(bytes(self.lag_bytes)),
+            if_known(format!("{:.3} s", self.lag_seconds)),
         ]
     }
 }

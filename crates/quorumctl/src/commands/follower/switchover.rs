@@ -54,7 +54,7 @@ pub struct SwitchoverCommand {
 #[derive(Args, Debug)]
 #[command(
     after_help = "Example:\n  quorumctl --nodes WEST --volume shop follower promote --to replica-1 --accept-loss\n\n\
-                        If the source answers within five seconds, it is fenced, and nothing is lost. Otherwise it may go on writing."
+                        If the source answers within five seconds, it is fenced, and nothing is lost. Otherwise the follower takes the rest of its archive, and the source may go on writing until a supervisor or a rejoin fences it."
 )]
 pub struct Promote {
     #[command(flatten)]
@@ -62,6 +62,9 @@ pub struct Promote {
     /// Confirm that the commits that have not reached the follower may be lost
     #[arg(long)]
     accept_loss: bool,
+    /// Do not take further log from the source's archive, such as when its store hangs
+    #[arg(long)]
+    skip_archive: bool,
 }
 
 #[derive(Serialize, Debug)]
@@ -155,13 +158,18 @@ pub async fn promote(invocation: &Invocation<'_>, command: &Promote) -> Result<b
             target
                 .located
                 .relay_report()
-                .map(|relay| format!(", which is {:.1} s behind", relay.lag().as_secs_f64()))
+                .map(|relay| match relay.report.source_vdl.is_valid() {
+                    true => format!(", which is {:.1} s behind", relay.lag().as_secs_f64()),
+                    false =>
+                        ", whose lag is unknown because its relay has not reached the source since it started"
+                            .to_owned(),
+                })
                 .unwrap_or_default()
         );
         promotion = Some(
             target
                 .switchover(source, "promote")
-                .promote()
+                .promote_with(!command.skip_archive)
                 .await
                 .context("the promotion is not complete; repeat the command")?,
         );
@@ -418,6 +426,6 @@ fn describe_loss(loss: &Loss) -> Vec<String> {
         ));
     }
     lines.push("Subscriptions are disabled, and stock standbys must be made again.".to_owned());
-    lines.push("THE OLD PRIMARY IS NOT FENCED: keep clients away from it. When its nodes answer, run there: quorumctl follower rejoin --source NODES".to_owned());
+    lines.push("THE OLD PRIMARY IS NOT FENCED: keep clients away from it. A supervisor fences it when its nodes answer. Then run there: quorumctl follower rejoin --source NODES".to_owned());
     lines
 }
