@@ -19,7 +19,9 @@ use crate::protocol::Placement;
 const LOCALE: &str = "C.UTF-8";
 
 /// The parameters of a new cluster, in place of those that `initdb` derives from the machine.
-const INITIAL_PARAMETERS: [(&str, &str); 9] = [
+const INITIAL_PARAMETERS: [(&str, &str); 10] = [
+    // Otherwise a job connects to the port that the server had when the job was made, which may be another database's by now.
+    ("cron.use_background_workers", "on"),
     ("datestyle", "iso, mdy"),
     ("default_text_search_config", "pg_catalog.english"),
     ("lc_messages", LOCALE),

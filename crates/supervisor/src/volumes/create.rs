@@ -122,7 +122,7 @@ impl Volumes {
         self.store(&record).await.map(|()| record)
     }
 
-    /// Returns the volume of an interrupted attempt, if it is complete or has no segment yet. Otherwise marks it as deleted.
+    /// Returns the volume of an interrupted attempt, if it is complete and not outdated, or has no segment yet. Otherwise marks it as deleted.
     fn resume(
         &self,
         survey: &Survey,
@@ -153,7 +153,9 @@ impl Volumes {
             copies.are_complete() || (*source != Source::Empty && copies.complete >= WRITE_QUORUM)
         };
         let is_usable = located.map_or(!survey.lists(earlier), |it| {
-            Copies::of(&it.reports).iter().any(is_finished)
+            // The original has moved on since that clone, but the branch would get the present date.
+            !matches!(source, Source::Present(_))
+                && Copies::of(&it.reports).iter().any(is_finished)
                 && shares.is_none_or(|count| count == it.membership.share_count)
         });
         if has_same_source && is_usable {

@@ -1,9 +1,11 @@
 //! The life of databases under a supervisor, as their users see it through `quorumctl database` and the gateway.
 
 mod commands;
+mod forwarding;
 mod long;
 mod sleep;
 mod storage;
+mod troubles;
 
 use pg_quorum_tests::service::{Service, connect};
 use pg_quorum_tests::sql;

@@ -80,9 +80,13 @@ impl Session {
                     policy: policy.change(),
                     quota_bytes: quota_bytes(*quota),
                 };
+                let earlier = self.show(name).await.ok().filter(|_| time.is_none());
                 let access = client
                     .send(Method::POST, &path(original, "/branches"), &body)
                     .await?;
+                if let Some(earlier) = earlier {
+                    eprintln!("quorumctl: {}", text::existing_branch(&earlier));
+                }
                 self.print(access, text::uri)
             }
             Request::Set(flags) => {

@@ -29,6 +29,17 @@ pub fn rfc3339(time: Timestamp) -> String {
     time.to_string().replace(' ', "T").replace("+00", "Z")
 }
 
+/// Returns the note for a command that has found its branch, and so has not copied the original's present data.
+pub fn existing_branch(branch: &Database) -> String {
+    const MICROSECONDS_UNTIL_2000: i64 = 946_684_800_000_000;
+    let made = Timestamp::from_postgres(branch.created_at_ms.cast_signed() * 1000 - MICROSECONDS_UNTIL_2000);
+    format!(
+        "the branch {} already exists, and has the data of {made}, {} s ago. For the present data, delete it first",
+        branch.name,
+        Timestamp::now().since(made).as_secs()
+    )
+}
+
 pub fn lines(lines: &[String]) -> String {
     lines.iter().flat_map(|line| [line, "\n"]).collect()
 }
