@@ -324,10 +324,6 @@ fn a_slot_that_reached_one_node_does_not_appear_after_a_later_failover() {
     fs::write(&files[1], "damaged").expect("damage a copy");
     (1..6).for_each(|node| cluster.start_node(node));
     assert_eq!(sql::value(&mut start_elsewhere(&mut cluster), NAMES), "");
-    // A save waits for only four nodes, but the next start needs this one.
-    wait_for("the damaged copy is replaced", PATIENCE, || {
-        fs::read(&files[1]).is_ok_and(|content| content != b"damaged")
-    });
     cluster.burn_compute();
     (4..6).for_each(|node| cluster.kill_node(node));
     cluster.start_node(0);

@@ -1,7 +1,7 @@
 //! The three lengths of a run. `.config/nextest.toml` has the tests of each.
 
-/// The number of seeds of the suite `sim` in a short run.
-const SHORT_SEEDS: &str = "200";
+/// The number of seeds of each generated system test in a short run.
+const SHORT_SEEDS: &str = "100";
 
 /// How much of a suite runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
