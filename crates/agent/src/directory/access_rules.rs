@@ -5,6 +5,8 @@ use pgdata::configuration::{COMPANION_ROLE, HBA, IDENT};
 
 pub const REPLICATION_ROLE: &str = "quorum_replica";
 pub const DEFAULT_HBA: &str = "host all all all scram-sha-256\nhost replication all all scram-sha-256\n";
+/// The number of lines that the agent puts before the user's in [`HBA`].
+pub const OWN_HBA_LINES: usize = 3;
 const MARK: &str = "# added by quorum-agent";
 
 /// The two names under which the agent logs in.
@@ -74,6 +76,10 @@ mod tests {
             assert_eq!(
                 login("postgres").add_rules(file, &first),
                 login("postgres").add_rules(file, "x y z")
+            );
+            assert_eq!(
+                first.lines().count() - 1,
+                if file == HBA { OWN_HBA_LINES } else { 1 }
             );
             assert!(first.ends_with("\nx y z\n") && first.contains(r#" "a""b" "#));
         }

@@ -15,7 +15,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tokio_postgres::error::DbError;
 
 use super::session::Session;
-use crate::directory::access_rules::{Login, find_problem};
+use crate::directory::access_rules::{Login, OWN_HBA_LINES, find_problem};
 use crate::directory::{pgdata, write};
 use crate::status::Status;
 
@@ -172,7 +172,7 @@ async fn check_rules(session: &Session, rules: &Rules) -> Result<()> {
     write_rules(rules)?;
     for file in rules.keys() {
         let (view, own_lines, column) = match *file {
-            HBA => ("pg_hba_file_rules", 2, "type"),
+            HBA => ("pg_hba_file_rules", OWN_HBA_LINES, "type"),
             _ => ("pg_ident_file_mappings", 1, "map_name"),
         };
         let query = format!(
