@@ -12,6 +12,17 @@ pub(super) fn print_json<T: Serialize>(value: &T) -> Result<()> {
     print_text(&format!("{}\n", serde_json::to_string_pretty(value)?))
 }
 
+/// The command that allows the workers of an own server.
+pub(super) const ALLOW_WORKERS: &str =
+    "ALTER SYSTEM SET pg_quorum.allow_workers = on; SELECT pg_reload_conf();";
+
+/// Says what a new copy does not do by itself. `remedy` allows its workers.
+pub(super) fn print_held_back(remedy: &str) {
+    eprintln!(
+        "quorumctl: in the copy, subscriptions are disabled, and background workers and Citus cannot reach other servers. To allow the latter: {remedy}"
+    );
+}
+
 /// Lets scripts tell a moment that is no longer kept from other failures of a clone or a restore.
 pub(super) fn print_not_kept(json: bool) -> Result<()> {
     if json {

@@ -6,6 +6,11 @@ use uuid::Uuid;
 
 use crate::{Lsn, Owner, PgMajor, VolumeId};
 
+/// The system identifiers of clones and restored volumes, by which their servers know to hold back workers. `initdb` would have
+/// chosen these between 1987 and 2004. Copies that a release before 0.3.0 has made are above the range.
+#[doc(hidden)]
+pub const COPY_IDENTIFIERS: std::ops::Range<u64> = 1 << 61..1 << 62;
+
 /// A complete copy of a cluster's contents at an LSN, from which a volume's log starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Base {

@@ -19,6 +19,8 @@ mod volume_name;
 mod wal_file;
 
 pub use archive::{ArchiveReport, ArchiveSummary, ArchivedShare, ArchivedSnapshot, ShareListing};
+#[doc(hidden)]
+pub use cluster::COPY_IDENTIFIERS;
 pub use cluster::{Base, ClusterFacts, VolumeControl, is_wal_segment_size};
 pub use content::ContentItem;
 pub use epoch::{Epoch, History, HistoryEntry, HistoryError, HistoryRest};

@@ -186,7 +186,7 @@ unsafe extern "C-unwind" fn check_admission(
     refuse_value(c"Only SET in a session can close admission.")
 }
 
-fn refuse_value(detail: &'static CStr) -> bool {
+pub(super) fn refuse_value(detail: &'static CStr) -> bool {
     // SAFETY: the caller of a check hook only reads the text (`call_enum_check_hook`, guc.c 15.20).
     unsafe { pg_sys::GUC_check_errdetail_string = detail.as_ptr().cast_mut() };
     false

@@ -70,7 +70,11 @@ unsafe extern "C-unwind" fn dlopen(path: *const c_char, flags: c_int) -> *mut c_
     }
     let original = ORIGINAL.get().expect("the import slot was found");
     // SAFETY: the caller's arguments.
-    unsafe { original(path, flags) }
+    let library = unsafe { original(path, flags) };
+    if !library.is_null() {
+        super::outbound::guard_loaded();
+    }
+    library
 }
 
 fn refuse(path: &[u8], level: PgLogLevel) {

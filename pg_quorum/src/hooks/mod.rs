@@ -20,6 +20,7 @@ mod index_scans;
 mod libraries;
 mod masks;
 mod node_receiver;
+mod outbound;
 mod promotion;
 mod quota;
 mod redo;

@@ -7,8 +7,8 @@ use pgrx::pg_guard;
 use pgrx::pg_sys;
 
 use super::{
-    activity, admission, answers, backpressure, death_signal, files, gateway, libraries, promotion, redo,
-    slots, standby_replies, statements, upstream, utility, versions, wakeup, xact,
+    activity, admission, answers, backpressure, death_signal, files, gateway, libraries, outbound, promotion,
+    redo, slots, standby_replies, statements, upstream, utility, versions, wakeup, xact,
 };
 use crate::local::cache_files;
 use crate::local::presence_file::{self, Lifetime};
@@ -39,6 +39,7 @@ pub fn init() {
     report::without_backtraces();
     settings::define();
     activity::define_settings();
+    outbound::define_setting();
     crate::link::lookups::configure();
     let later_libraries = configuration::inherit();
     settings::warn_of_unknown();
@@ -106,6 +107,7 @@ fn find() -> Result<Vec<Patch>, ElfError> {
     patches.extend(slots::find(&program)?);
     patches.extend(death_signal::find(&program)?);
     patches.extend(libraries::find(&program)?);
+    patches.extend(outbound::find(&program)?);
     patches.extend(xact::find(&program)?);
     patches.extend(wakeup::find(&program)?);
     patches.extend(answers::find()?);
@@ -156,6 +158,7 @@ unsafe extern "C-unwind" fn startup() {
 fn prepare_and_attach() {
     refuse_custom_resource_managers();
     libraries::refuse_preloaded();
+    outbound::guard_preloaded();
     if let Some(difference) = layouts::find_difference() {
         refuse_server(&difference);
     }

@@ -19,7 +19,7 @@ use pgrx::pg_sys::{self, NodeTag, Oid};
 use types::VolumeId;
 
 use super::databases::{self, Move};
-use super::{admission, promotion, subscriptions, xact};
+use super::{admission, outbound, promotion, subscriptions, xact};
 use crate::local::free_space;
 use crate::local::presence_file::table;
 use crate::pg::session::nodes::{list_cells, text};
@@ -149,6 +149,7 @@ unsafe extern "C-unwind" fn prepare(
             NodeTag::T_AlterSystemStmt => {
                 let node = node.cast::<pg_sys::AlterSystemStmt>();
                 alter_system(node);
+                outbound::bind_to_cluster(statement);
                 *afterwards = Afterwards::PublishSetting((*(*node).setstmt).name);
             }
             NodeTag::T_CreateSubscriptionStmt

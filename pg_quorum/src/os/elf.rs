@@ -166,8 +166,8 @@ pub unsafe fn find_words(
 }
 
 /// # Safety
-/// `memory` must be readable, and the process must have one thread.
-unsafe fn places_of(memory: Range<usize>, words: &[usize]) -> Vec<usize> {
+/// `memory` must be readable, and no other thread may write to it.
+pub(super) unsafe fn places_of(memory: Range<usize>, words: &[usize]) -> Vec<usize> {
     let start = memory.start.next_multiple_of(size_of::<usize>());
     let count = memory.end.saturating_sub(start) / size_of::<usize>();
     // SAFETY: guaranteed by the caller.

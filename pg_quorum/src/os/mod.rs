@@ -11,6 +11,7 @@ pub mod eventfd;
 pub mod futex;
 pub mod io_uring;
 pub mod kernel;
+pub mod libraries;
 pub mod patch;
 pub mod socket;
 pub mod thread;

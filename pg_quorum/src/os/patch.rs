@@ -26,7 +26,7 @@ pub enum PatchError {
 }
 
 /// Swaps all of `patches`, or none if a word does not hold its expected value. Makes only the pages that hold the words
-/// writable, and then restores each page's protection. Called in the postmaster, before it has children.
+/// writable, and then restores each page's protection. No other thread may call through the words meanwhile.
 ///
 /// # Errors
 /// See [`PatchError`].
@@ -52,7 +52,7 @@ pub fn apply(patches: &[Patch]) -> Result<(), PatchError> {
     if outcome.is_ok() {
         for patch in patches {
             // SAFETY: the word is mapped, aligned, was just made writable and holds a function pointer of
-            // the replacement's signature (the caller's tables pair them). The process has one thread.
+            // the replacement's signature (the caller's tables pair them). No other thread uses it.
             unsafe { (patch.slot as *mut usize).write_volatile(patch.replacement) }
         }
     }

@@ -53,6 +53,12 @@ const DUE_TABLE: &str = "
       AND is_enabled AND threshold >= 0 AND changes > threshold + factor * greatest(reltuples, 0)
     LIMIT 1";
 
+/// The processes of extensions. `pg_stat_activity` has a worker's own name as its type, and only PostgreSQL's sessions have a port.
+pub(super) const WORKERS: &str = "
+    SELECT backend_type, xact_start FROM pg_stat_get_activity(NULL)
+    WHERE datid IS NOT NULL AND client_port IS NULL
+      AND backend_type !~ '^(autovacuum|parallel|logical replication|slotsync|pg_quorum) '";
+
 type Findings = Vec<(Activity, String)>;
 
 pub struct Activities {
@@ -122,7 +128,13 @@ impl Activities {
              UNION ALL SELECT 'autovacuum', query
              FROM pg_stat_get_activity(NULL) WHERE backend_type = 'autovacuum worker' AND query <> ''
              UNION ALL SELECT 'subscription', format('subscription %I is enabled', subname)
-             FROM pg_subscription WHERE subenabled AND NOT pg_is_in_recovery()",
+             FROM pg_subscription WHERE subenabled AND NOT pg_is_in_recovery()
+             UNION ALL SELECT CASE WHEN backend_type ^@ 'pglogical apply' THEN 'subscription' ELSE 'cron_job' END,
+                              format('the worker %I is running', backend_type)
+             FROM ({WORKERS}) AS workers
+             WHERE backend_type ^@ 'pglogical apply' OR xact_start < now() - interval '1 second'
+             UNION ALL SELECT 'cron_job', 'pg_partman maintains partitions on a schedule'
+             WHERE current_setting('pg_partman_bgw.dbname', true) <> '' AND NOT pg_is_in_recovery()",
             Vec::from_iter(roles.map(escape_literal)).join(", ")
         );
         let parse = |[kind, detail]: [String; 2]| Ok((serde_json::from_value(kind.into())?, detail));

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
-use super::awake::Activities;
+use super::awake::{Activities, WORKERS};
 use super::limits::{self, Limits};
 use super::pending::pending_restart;
 use super::session::{Clients, Session, sql_state};
@@ -278,6 +278,14 @@ impl<'a> Observer<'a> {
         }
         if self.session.first(TRUSTED_HOSTS).await?.is_some() {
             warnings.push("pg_hba.conf admits some TCP clients without a password (trust)".to_owned());
+        }
+        let held_back = format!(
+            "SELECT 1 FROM ({WORKERS}) AS workers WHERE current_setting('pg_quorum.allow_workers', true) = 'off'"
+        );
+        if self.session.first(&held_back).await?.is_some() {
+            warnings.push(
+                "the workers of extensions cannot reach other servers until you set pg_quorum.allow_workers=on".to_owned(),
+            );
         }
         self.set_warnings("settings", warnings);
         let pending = pending_restart(&self.session, &state, &spec.policy).await?;

@@ -161,7 +161,7 @@ async fn clone(
 
 /// Draws the system identifier of a clone or a restored volume. PostgreSQL shows it as a bigint.
 pub fn new_system_identifier() -> u64 {
-    rand::random_range(1 << 62..1 << 63)
+    rand::random_range(types::COPY_IDENTIFIERS)
 }
 
 struct Cloning<'a> {

@@ -16,7 +16,7 @@ use token::TokenFile;
 use types::{Lsn, VolumeName};
 
 use crate::invocation::Invocation;
-use crate::output::{print_json, print_not_kept, print_text};
+use crate::output::{ALLOW_WORKERS, print_held_back, print_json, print_not_kept, print_text};
 use crate::volume_tokens;
 
 #[derive(Args, Debug)]
@@ -167,5 +167,6 @@ fn print(invocation: &Invocation<'_>, new: &NewClone, cloned: &Cloned) -> Result
     if let Some(token) = token {
         eprintln!("the clone's token is {}", token.display());
     }
+    print_held_back(ALLOW_WORKERS);
     print_text(&format!("{}\n", new.volume))
 }

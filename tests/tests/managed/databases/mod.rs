@@ -6,6 +6,7 @@ mod long;
 mod sleep;
 mod storage;
 mod troubles;
+mod workers;
 
 use pg_quorum_tests::service::{Service, connect};
 use pg_quorum_tests::sql;

@@ -27,7 +27,7 @@ use super::plan::plan;
 use super::progress::Progress;
 use crate::commands::follower::Followed;
 use crate::invocation::Invocation;
-use crate::output::{bytes, print_json, print_not_kept, print_text};
+use crate::output::{ALLOW_WORKERS, bytes, print_held_back, print_json, print_not_kept, print_text};
 use crate::volume_tokens;
 
 const NEEDS_NEW_TOKEN: &str = "the new volume needs a token of its own: create one with `quorumctl pki token --name NAME`, and pass it with --new-token";
@@ -153,6 +153,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Resul
     if let Some(token) = &restored.token {
         eprintln!("the volume's token is {}", token.display());
     }
+    print_held_back(ALLOW_WORKERS);
     print_text(&format!("{}\n", restored.volume)).map(|()| true)
 }
 

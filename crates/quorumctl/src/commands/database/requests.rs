@@ -3,13 +3,13 @@
 use std::io::{IsTerminal, stdin};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use api::{Access, Adopt, Branch, Client, Create, Database, DatabaseName, Failover, Logs, Method};
+use api::{Access, Adopt, Branch, Client, Create, Database, DatabaseName, Failover, Logs, Method, State};
 use serde::Serialize;
 
 use super::flags::{Action, AdoptFlags, DatabaseCommand, Named, Request, quota_bytes};
 use super::text;
 use crate::invocation::Invocation;
-use crate::output::{print_json, print_text};
+use crate::output::{print_held_back, print_json, print_text};
 
 const DATABASES: &str = "/v1/databases";
 
@@ -80,12 +80,18 @@ impl Session {
                     policy: policy.change(),
                     quota_bytes: quota_bytes(*quota),
                 };
-                let earlier = self.show(name).await.ok().filter(|_| time.is_none());
+                let earlier = self.show(name).await.ok();
                 let access = client
                     .send(Method::POST, &path(original, "/branches"), &body)
                     .await?;
-                if let Some(earlier) = earlier {
+                let is_new = earlier.as_ref().is_none_or(|it| it.state == State::Creating);
+                if let Some(earlier) = earlier.filter(|_| time.is_none()) {
                     eprintln!("quorumctl: {}", text::existing_branch(&earlier));
+                }
+                if is_new {
+                    print_held_back(&format!(
+                        "quorumctl database set {name} pg_quorum.allow_workers=on"
+                    ));
                 }
                 self.print(access, text::uri)
             }

@@ -8,7 +8,7 @@ use client::{ClientConfig, LocatedVolume, VolumeList, delete_volume, locate_volu
 use quorum::segment::SegmentState;
 use quorum::shares::is_enough_for_new_volume;
 use token::TokenFile;
-use types::{Lsn, VolumeId};
+use types::{COPY_IDENTIFIERS, Lsn, VolumeId};
 
 use super::Rejoin;
 use super::choose::system_identifier;
@@ -64,8 +64,7 @@ impl NewVolume {
     /// Returns the clone with the log of `old` up to `end`. A longer log gets another clone.
     pub fn lost(old: VolumeId, end: Lsn, config: &ClientConfig, command: &Rejoin) -> Result<NewVolume> {
         let token = command.clone_token.as_deref();
-        // In the range of `client::new_system_identifier`.
-        let cluster = (1 << 62) | (mixed(old, end.0) >> 66) as u64;
+        let cluster = COPY_IDENTIFIERS.start + (mixed(old, end.0) >> 64) as u64 % COPY_IDENTIFIERS.start;
         NewVolume::new(
             chosen(token, old, end.0)?,
             cluster,
