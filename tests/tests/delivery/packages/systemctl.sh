@@ -33,7 +33,7 @@ start_unit() {
 }
 
 stop_unit() {
-    eval "$(setting ExecStop)" >>"$unit.log" 2>&1
+    eval "$(setting ExecStop | sed 's/^-\(.*\)/\1 || true/')" >>"$unit.log" 2>&1
     if [ -e "$unit.pid" ]; then
         kill "$(<"$unit.pid")"
         eventually test ! -e "/proc/$(<"$unit.pid")"
