@@ -83,8 +83,11 @@ fn a_follower_that_was_away_is_not_cloned_at_a_later_time_and_is_promoted_with_t
     regions[EAST].run("--volume shop archive status --wait 3min");
     east.kill_everything().expect("kill the writer");
 
-    let refusal = regions[WEST].refusal(&format!("--volume shop volume clone --time {time}"));
-    assert!(refusal.contains("may lack commits"), "{refusal}");
+    regions[WEST].wait_until_restorable();
+    for verb in ["clone", "restore"] {
+        let refusal = regions[WEST].refusal(&format!("--volume shop volume {verb} --time {time}"));
+        assert!(refusal.contains("may lack commits"), "{refusal}");
+    }
     regions[WEST].run("follower promote --accept-loss");
     assert!(is_true(&regions.add_writer(WEST), "count(*) = 50000 FROM t"));
     let findings = regions[WEST].json("doctor").to_string();

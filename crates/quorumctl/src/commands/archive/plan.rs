@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use archive::{ArchiveError, RestorePlan, Target, Timestamp, VolumeArchive};
 use types::{Lsn, ShareCount};
 
@@ -10,6 +10,7 @@ use super::health::{report, volume_end};
 use super::progress::Progress;
 use super::source::locate;
 use super::status::report_of_nodes;
+use crate::commands::clone::moment::{FollowerBehind, has_heard_source};
 use crate::invocation::Invocation;
 
 /// How long to wait for the volume's last WAL to be archived.
@@ -24,11 +25,20 @@ pub async fn plan(
 ) -> Result<Vec<RestorePlan>> {
     let (checking, volume) = (Progress::new("checking the WAL"), archive.identity.volume);
     let progress = |done, total| checking.report(done, total);
-    let is_past = matches!(target, Target::Time(time) if time <= Timestamp::now());
-    let too_late = match archive.plan_shares(target, Lsn::MAX, count, &progress).await {
-        Err(error @ ArchiveError::TooLate { .. }) if is_past => error,
-        plan => return Ok(plan?),
+    let now = Timestamp::now();
+    let plan = archive.plan_shares(target, Lsn::MAX, count, &progress).await;
+    let (too_late, time) = match (plan, target) {
+        (Err(error @ ArchiveError::TooLate { .. }), Target::Time(time)) if time <= now => (error, time),
+        (plan, _) => return Ok(plan?),
     };
+    let of_volume = Invocation {
+        volume: Some(volume),
+        ..invocation.clone()
+    };
+    let Ok(has_heard) = async { has_heard_source(&of_volume.config()?, time).await }.await else {
+        return Err(too_late.into());
+    };
+    ensure!(has_heard, FollowerBehind(time));
     let located = locate(invocation, volume).await.ok();
     let Some(end) = located.as_ref().and_then(volume_end) else {
         return Err(too_late.into());
@@ -36,10 +46,6 @@ pub async fn plan(
     let report = located.as_ref().and_then(report);
     if report.is_some_and(|report| report.url == archive.url() && report.summary.archived_lsn < end) {
         eprintln!("waiting until the WAL up to {end} is archived");
-        let of_volume = Invocation {
-            volume: Some(volume),
-            ..invocation.clone()
-        };
         report_of_nodes(&of_volume, Some(ARCHIVING_TIMEOUT))
             .await
             .context(too_late)?;

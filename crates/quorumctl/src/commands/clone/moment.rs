@@ -30,6 +30,13 @@ const FAR_FUTURE: i64 = 1 << 56;
 )]
 pub struct LogGone(Timestamp);
 
+/// The end of a follower's log may be older than this time.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the volume is a follower, and may lack commits from before {0}: use the primary, or wait until the follower has caught up"
+)]
+pub struct FollowerBehind(pub Timestamp);
+
 /// The part of the log that has been searched.
 struct Search {
     time: Timestamp,
@@ -49,10 +56,7 @@ pub async fn find(config: &ClientConfig, time: Timestamp) -> Result<RangeInclusi
     let (search, last_end) = search_back(&volume, config, time).await?;
     if search.before_later.is_none() {
         ensure!(time <= Timestamp::now(), "{time} has not been reached");
-        ensure!(
-            has_heard,
-            "the volume is a follower, and may lack commits from before {time}: use the primary, or wait until the follower has caught up"
-        );
+        ensure!(has_heard, FollowerBehind(time));
         ensure!(
             is_complete,
             "the end of the log is not known to be durable: start the volume's writer, or leave out --time"
@@ -110,7 +114,7 @@ async fn search_back(volume: &Attachment, config: &ClientConfig, time: Timestamp
 }
 
 /// Whether the volume is a primary, or has all that its primary had at some moment after `time`.
-async fn has_heard_source(config: &ClientConfig, time: Timestamp) -> Result<bool> {
+pub async fn has_heard_source(config: &ClientConfig, time: Timestamp) -> Result<bool> {
     let began = Instant::now();
     loop {
         let located = locate_volume(config).await?;
