@@ -8,12 +8,15 @@
 //! * `lineage`: which of a source's records a follower may append
 //! * `report`: what relays tell the segments of both volumes
 //! * `known`: the followers that a volume remembers
+//! * `rejoin`: the identities of the volumes that replace a diverged one
 //! * `bound`, `gate`: the bound on loss, and which commits wait because of it
 
 mod bound;
 mod gate;
 mod known;
 mod lineage;
+#[doc(hidden)]
+pub mod rejoin;
 mod report;
 mod role;
 

@@ -6,8 +6,8 @@ use anyhow::{Context, Result, bail, ensure};
 use api::Regions;
 use clap::Args;
 use client::{
-    ListedVolume, LocatedVolume, NodeReport, SegmentStatus, VolumeList, create_volume_with_shares,
-    delete_volume, probe, set_quota,
+    ListedVolume, LocatedVolume, NodeReport, SegmentStatus, VolumeList, create_volume_with_shares, probe,
+    set_quota,
 };
 use quorum::segment::{ANY_CLUSTER, SegmentState};
 use serde::Serialize;
@@ -206,7 +206,7 @@ pub async fn delete(invocation: &Invocation<'_>, delete: &Delete) -> Result<bool
         confirm(volume)?;
     }
     let observed = client::observe_volume(&config).await.ok();
-    let deleted = delete_volume(&config, volume).await?;
+    let deleted = super::follower::delete_unhealed(&config, volume).await?;
     if let Some(source) = observed
         .as_ref()
         .and_then(|observed| observed.membership.source())

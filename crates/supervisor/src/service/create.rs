@@ -77,6 +77,7 @@ impl Service {
                     && record.password_generation > 0
                     && (request.postgres.is_none() || record.postgres == postgres)
             };
+            service.release_name(&name).await?;
             let database = match service.repeated(&name, request.policy, is_same)? {
                 Some(database) => {
                     service
@@ -126,6 +127,7 @@ impl Service {
             )
         };
         self.in_turn(&request.name, move |service, name| async move {
+            service.release_name(&name).await?;
             let database = match service.repeated(&name, request.policy, |existing| {
                 fork_point(existing) == fork_point(&record)
             })? {
@@ -164,6 +166,7 @@ impl Service {
                 Err(problem) if problem.kind != ProblemKind::Conflict => return Err(problem),
                 _ => {}
             }
+            service.release_name(&name).await?;
             // Two names must not adopt one volume.
             let _turn = service.adoptions.lock().await;
             let volumes = &service.parts.volumes;
@@ -279,6 +282,16 @@ impl Service {
                 "the supervisor lacks this version of PostgreSQL with the extension; it has: {installed}"
             ))
         })
+    }
+
+    /// Retires the database of this name if a tool has deleted its volume since the last survey. The caller has the name's turn.
+    async fn release_name(&self, name: &DatabaseName) -> Result<(), Problem> {
+        if let Some(known) = self.get(name)
+            && self.parts.volumes.is_gone(known.volume).await
+        {
+            self.retire(&known).await?;
+        }
+        Ok(())
     }
 
     /// Returns the database that an equal request has begun or made.

@@ -16,6 +16,7 @@ use anyhow::Result;
 use api::DatabaseName;
 use client::LocatedVolume;
 use pgdata::{write_atomically, write_durably};
+use quorum::follow::rejoin;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
@@ -132,6 +133,12 @@ impl Catalog {
                 self.learn(located);
             }
         }
+        // A rejoin cannot delete the segments of nodes that are down.
+        for volume in Vec::from_iter(self.records.keys().copied().filter(|it| is_replaced(survey, *it))) {
+            if let Err(error) = self.mark_deleted(volume) {
+                tracing::warn!(%volume, "cannot note that a rejoin has replaced the volume: {error:#}");
+            }
+        }
         let known = self.records.keys().chain(&self.deleted).copied();
         let gone = Vec::from_iter(
             known.filter(|volume| self.is_current(survey, *volume) && survey.is_gone(*volume)),
@@ -212,6 +219,16 @@ impl Catalog {
 pub fn foreign_record(located: &LocatedVolume, fingerprint: &str) -> Option<(Record, bool)> {
     let Stored { record, keys } = serde_json::from_slice(&located.record()?.content).ok()?;
     (record.volume == located.volume).then_some((record, keys == fingerprint))
+}
+
+/// Whether a rejoin has given the volume's name to its successor, and deleted most of it.
+fn is_replaced(survey: &Survey, volume: VolumeId) -> bool {
+    let successor = survey.located.get(&rejoin::successor(volume));
+    successor.is_some_and(|it| it.has_write_quorum() && it.name().is_some())
+        && !survey
+            .located
+            .get(&volume)
+            .is_some_and(LocatedVolume::has_read_quorum)
 }
 
 fn is_deleting(located: &LocatedVolume) -> bool {

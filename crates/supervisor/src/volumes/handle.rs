@@ -193,6 +193,11 @@ impl Volumes {
         Ok((located.volume, facts.pg_major))
     }
 
+    /// Whether a new survey shows that a database's volume no longer exists, as after a rejoin.
+    pub(crate) async fn is_gone(&self, volume: VolumeId) -> bool {
+        self.refresh().await.is_ok() && self.catalog().get(volume).is_none()
+    }
+
     pub(super) async fn store(&self, record: &Record) -> Result<(), Problem> {
         let content = serde_json::to_vec(&self.catalog().stored(record)).map_err(Problem::invalid)?;
         let saved = save_record(&self.config(Some(record.volume))?, content).await;

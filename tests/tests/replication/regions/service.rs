@@ -290,6 +290,53 @@ fn a_new_primary_fences_the_old_one_when_its_nodes_return() {
 }
 
 #[test]
+fn a_rejoin_without_a_zone_frees_the_name_and_leaves_nothing_behind() {
+    let mut pair = Pair::start("regions-rejoined", true);
+    let follower: Access = pair.west.database(&["adopt", "shop"]);
+    wait_for_rows(&pair.west, &follower.reader_uri, 1);
+    // This ends the relay.
+    pair.west.kill_supervisor();
+    pair.east.psql(&pair.source.uri, "INSERT INTO t VALUES (2), (3)");
+    lose(&mut pair.east);
+    pair.run(
+        &pair.west,
+        "--volume shop follower promote --accept-loss --skip-archive",
+    )
+    .unwrap();
+    pair.west.start_supervisor();
+    pair.west.psql(&follower.uri, "INSERT INTO t VALUES (4)");
+
+    let lost_zone = pair.east.cluster.zone("az3");
+    for node in (0..6).filter(|node| !lost_zone.contains(node)) {
+        pair.east.cluster.start_node(node);
+    }
+    pair.east.start_supervisor();
+    pair.east.start_gateway(0);
+    pair.east.wait_until("shop", "its new role", |database| {
+        database.regions.role == Role::Follower
+    });
+    let nodes = pair.west.cluster.addresses().join(",");
+    pair.run(
+        &pair.east,
+        &format!("--volume shop follower rejoin --source {nodes}"),
+    )
+    .unwrap();
+    let rejoined: Access = pair.east.database(&["adopt", "shop"]);
+    assert_ne!(rejoined.volume, pair.source.volume);
+    wait_for_value(&pair.east, &rejoined.reader_uri, "SELECT sum(n) FROM t", "5");
+
+    for node in lost_zone {
+        pair.east.cluster.start_node(node);
+    }
+    wait_for("the old volume's last segments are deleted", TIMEOUT, || {
+        let has = |listed: &str, volume| listed.contains(&format!(r#""volume": "{volume}""#));
+        pair.run(&pair.east, "--json volume list")
+            .is_ok_and(|listed| has(&listed, rejoined.volume) && !has(&listed, pair.source.volume))
+    });
+    assert_eq!(pair.east.show("shop").volume, rejoined.volume);
+}
+
+#[test]
 fn a_switchover_keeps_parameters_quota_and_password() {
     let mut pair = Pair::start("regions-settings", true);
     let Pair { east, west, source } = &pair;

@@ -189,8 +189,15 @@ impl Session {
     }
 
     async fn delete(&self, name: &DatabaseName, is_confirmed: bool) -> Result<()> {
+        let shown = self.show(name).await;
+        for follower in shown.iter().flat_map(|database| &database.regions.followers) {
+            eprintln!(
+                "quorumctl: volume {} follows this database, and will stay without a source: promote or delete it",
+                follower.volume
+            );
+        }
         if !is_confirmed {
-            self.show(name).await?;
+            shown?;
             ensure!(
                 stdin().is_terminal(),
                 "deleting database {name} cannot be undone; confirm it with --yes"

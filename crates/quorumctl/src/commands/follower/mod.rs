@@ -13,16 +13,24 @@ mod switchover;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Subcommand;
-use client::{ClientConfig, HeldVolume, LocatedVolume, NodeWatch, VolumeList};
-use types::{Owner, SourceVolume};
+use client::{
+    ClientConfig, DeleteError, Deleted, HeldVolume, LocatedVolume, NodeWatch, VolumeList, delete_volume,
+    locate_volume,
+};
+use quorum::follow::Taker;
+use types::{Owner, SourceVolume, VolumeId};
 
 pub use remove::leave_source;
 pub use seed::Followed;
 
 use crate::invocation::Invocation;
+
+/// How long a deletion tries to take a follower from its relay.
+const TAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand, Debug)]
 pub enum FollowerCommand {
@@ -92,6 +100,22 @@ fn owner(command: &str) -> Owner {
     HeldVolume::owner(format!(
         "quorumctl follower {command} on {host}, process {process}"
     ))
+}
+
+/// Deletes a volume. A follower is taken first, or its relay would replace the segments that go first.
+pub async fn delete_unhealed(config: &ClientConfig, volume: VolumeId) -> Result<Deleted, DeleteError> {
+    let located = locate_volume(config).await;
+    let is_relayed = located.is_ok_and(|it| it.membership.source().is_some() && it.has_write_quorum());
+    // A volume that cannot be taken is not healed either.
+    let _held = match is_relayed {
+        true => {
+            let owner = owner("delete");
+            let taking = HeldVolume::take(config, &owner, Taker::Tool, true);
+            tokio::time::timeout(TAKE_TIMEOUT, taking).await.ok()
+        }
+        false => None,
+    };
+    delete_volume(config, volume).await
 }
 
 /// Lists the volumes of `--volume`, or of all the user's tokens, without opening any.

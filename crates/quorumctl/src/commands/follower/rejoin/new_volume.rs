@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use client::{ClientConfig, LocatedVolume, VolumeList, delete_volume, locate_volume, probe};
+use quorum::follow::rejoin;
 use quorum::segment::SegmentState;
 use quorum::shares::is_enough_for_new_volume;
 use token::TokenFile;
-use types::{COPY_IDENTIFIERS, Lsn, VolumeId};
+use types::{Lsn, VolumeId};
 
 use super::Rejoin;
 use super::choose::system_identifier;
@@ -18,24 +19,17 @@ use crate::volume_tokens;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(200);
 
-/// Mixes a volume's UUID with a number. The result must be the same in every release.
-fn mixed(volume: VolumeId, number: u64) -> u128 {
-    const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
-    let product = (volume.0.as_u128() ^ u128::from(number)).wrapping_mul(ODD);
-    (product ^ (product >> 64)).wrapping_mul(ODD)
-}
-
 /// Returns the volume of a token that the user has given, or else the derived one.
-fn chosen(token: Option<&Path>, old: VolumeId, number: u64) -> Result<VolumeId> {
+fn chosen(token: Option<&Path>, derived: VolumeId) -> Result<VolumeId> {
     Ok(match token {
         Some(path) => TokenFile::new(path.to_owned()).volume()?,
-        None => VolumeId(uuid::Builder::from_random_bytes(mixed(old, number).to_be_bytes()).into_uuid()),
+        None => derived,
     })
 }
 
 /// Returns the follower that replaces `old`.
 pub fn successor_of(old: VolumeId, command: &Rejoin) -> Result<VolumeId> {
-    chosen(command.new_token.as_deref(), old, 0)
+    chosen(command.new_token.as_deref(), rejoin::successor(old))
 }
 
 /// A volume that may not exist yet.
@@ -64,14 +58,8 @@ impl NewVolume {
     /// Returns the clone with the log of `old` up to `end`. A longer log gets another clone.
     pub fn lost(old: VolumeId, end: Lsn, config: &ClientConfig, command: &Rejoin) -> Result<NewVolume> {
         let token = command.clone_token.as_deref();
-        let cluster = COPY_IDENTIFIERS.start + (mixed(old, end.0) >> 64) as u64 % COPY_IDENTIFIERS.start;
-        NewVolume::new(
-            chosen(token, old, end.0)?,
-            cluster,
-            config,
-            token,
-            "--clone-token",
-        )
+        let (volume, cluster) = rejoin::lost(old, end);
+        NewVolume::new(chosen(token, volume)?, cluster, config, token, "--clone-token")
     }
 
     fn new(

@@ -5,8 +5,8 @@
 use anyhow::{Context, Result, ensure};
 use archive::{ArchiveError, Timestamp};
 use client::{
-    ClientConfig, CloneError, CloneIdentity, LocatedVolume, NewClone, clone_volume_as, delete_volume,
-    locate_volume, rename_volume, set_quota,
+    ClientConfig, CloneError, CloneIdentity, LocatedVolume, NewClone, clone_volume_as, locate_volume,
+    rename_volume, set_quota,
 };
 use quorum::QuorumSet;
 use quorum::fork::ForkError;
@@ -16,6 +16,7 @@ use super::lost_commits::LostCommits;
 use super::new_volume::{NewVolume, has_log};
 use super::{Fenced, Lost, Rejoin, Rejoined};
 use crate::commands::archive::restore::RestoreFlags;
+use crate::commands::follower::delete_unhealed;
 use crate::commands::follower::label;
 use crate::commands::follower::seed::{Followed, RestoredSeed};
 use crate::invocation::Invocation;
@@ -222,7 +223,7 @@ impl Replacement<'_> {
         if let Some(name) = name.filter(|name| located.name() != Some(name)) {
             rename_volume(&located, name, &successor.config.transport).await?;
         }
-        let deleted = delete_volume(self.config, self.old.volume).await?;
+        let deleted = delete_unhealed(self.config, self.old.volume).await?;
         Ok(Rejoined {
             volume: successor.volume,
             name: name.cloned(),
