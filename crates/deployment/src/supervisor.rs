@@ -73,9 +73,16 @@ impl Supervisor {
     /// # Errors
     /// If computes cannot access the deployment, or the process does not start.
     pub fn start(&self, flags: &[String]) -> Result<()> {
+        self.start_with_environment(flags, &[])
+    }
+
+    /// Like [`Supervisor::start`], with more variables in the environment.
+    #[doc(hidden)]
+    pub fn start_with_environment(&self, flags: &[String], variables: &[(&str, &Path)]) -> Result<()> {
         self.set_permissions()?;
         let (first_port, last_port) = (self.ports.start() + 2, self.ports.end());
         let mut command = self.command();
+        command.envs(variables.iter().copied());
         // Flags take precedence over the environment, so the caller can replace these.
         command
             .env("QUORUM_SUPERVISOR_GATEWAY", self.gateway().address())

@@ -10,3 +10,4 @@ mod gateway;
 mod http_api;
 mod kubelet;
 mod kubernetes;
+mod simulated_operator;

@@ -1,7 +1,7 @@
 //! The supervisor's API admits only its tokens and refuses bad input, and `quorumctl database` works through it.
 
 mod commands;
-mod http;
+pub mod http;
 mod long;
 mod requests;
 mod tokens;
