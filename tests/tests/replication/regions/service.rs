@@ -316,11 +316,9 @@ fn a_rejoin_without_a_zone_frees_the_name_and_leaves_nothing_behind() {
         database.regions.role == Role::Follower
     });
     let nodes = pair.west.cluster.addresses().join(",");
-    pair.run(
-        &pair.east,
-        &format!("--volume shop follower rejoin --source {nodes}"),
-    )
-    .unwrap();
+    let rejoin = format!("--volume shop follower rejoin --source {nodes}");
+    pair.run(&pair.east, &rejoin)
+        .expect_err("the lost zone keeps the old volume");
     let rejoined: Access = pair.east.database(&["adopt", "shop"]);
     assert_ne!(rejoined.volume, pair.source.volume);
     wait_for_value(&pair.east, &rejoined.reader_uri, "SELECT sum(n) FROM t", "5");
@@ -329,9 +327,8 @@ fn a_rejoin_without_a_zone_frees_the_name_and_leaves_nothing_behind() {
         pair.east.cluster.start_node(node);
     }
     wait_for("the old volume's last segments are deleted", TIMEOUT, || {
-        let has = |listed: &str, volume| listed.contains(&format!(r#""volume": "{volume}""#));
-        pair.run(&pair.east, "--json volume list")
-            .is_ok_and(|listed| has(&listed, rejoined.volume) && !has(&listed, pair.source.volume))
+        let mut list = pair.east.quorumctl_for(pair.source.volume);
+        capture(list.args(["--json", "volume", "list"])).is_ok_and(|listed| listed.trim() == "[]")
     });
     assert_eq!(pair.east.show("shop").volume, rejoined.volume);
 }
