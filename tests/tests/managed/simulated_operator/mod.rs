@@ -52,7 +52,7 @@ fn operate(seed: u64, goes_on: impl Fn(&BTreeMap<&str, usize>) -> bool) {
     let mut uses = BTreeMap::new();
     while goes_on(&uses) {
         let step = steps::choose(&model, &uses, &mut random);
-        *uses.entry(step.verb.name()).or_default() += 1;
+        *uses.entry(step.verb.name(&model)).or_default() += 1;
         take(&step, &mut world, &mut model);
     }
     while let Some(verb) = steps::repair(&model) {

@@ -57,11 +57,17 @@ pub enum Verb {
 
 impl Verb {
     /// The number of names.
-    pub const COUNT: usize = 17;
+    pub const COUNT: usize = 20;
 
-    pub fn name(self) -> &'static str {
+    /// What must reach a follower has names of its own, so that it is chosen as often as the rest.
+    pub fn name(self, model: &Model) -> &'static str {
+        let database = self.database().and_then(|name| model.databases.get(name));
+        let is_followed = database.is_some_and(Database::has_follower);
         match self {
             Verb::Create(..) => "create",
+            Verb::Set(.., Change::TracksCommits(_)) if is_followed => "replicate a parameter",
+            Verb::Set(.., Change::Quota(_)) if is_followed => "replicate a quota",
+            Verb::ResetPassword(_) if is_followed => "replicate a password",
             Verb::Set(..) => "set",
             Verb::ResetPassword(_) => "reset password",
             Verb::Branch(..) => "branch",
@@ -130,7 +136,7 @@ impl Step {
 pub fn choose(model: &Model, uses: &BTreeMap<&str, usize>, random: &mut StdRng) -> Step {
     let mut by_name = BTreeMap::<_, Vec<Verb>>::new();
     for verb in candidates(model, random) {
-        by_name.entry(verb.name()).or_default().push(verb);
+        by_name.entry(verb.name(model)).or_default().push(verb);
     }
     // Only parted regions give the chance of a promotion with loss.
     let weight = |(name, _): &(&str, Vec<Verb>)| {
