@@ -17,6 +17,8 @@ use crate::record::{Record, Stage};
 
 /// How long a request for the URI waits for the other region of a database.
 const PASSWORD_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a description waits for a database that is being created, and has no record yet.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Service {
     pub async fn list(&self) -> Result<Vec<api::Database>, Problem> {
@@ -33,6 +35,10 @@ impl Service {
     }
 
     pub async fn show(&self, name: &DatabaseName) -> Result<api::Database, Problem> {
+        // A branch goes on after its client has left. The client that repeats it must learn that the data is older than its request.
+        if self.get(name).is_none() {
+            drop(tokio::time::timeout(CREATION_TIMEOUT, self.in_turn(name, |_, _| async { Ok(()) })).await);
+        }
         let database = self.find(name).await?;
         let mut described = self.describe(&database);
         if described.state == State::Unmanaged {

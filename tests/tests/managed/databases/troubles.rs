@@ -1,5 +1,6 @@
 //! A small trouble or mistake neither stops a database nor changes it silently.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use api::{Access, State};
@@ -45,6 +46,26 @@ fn a_database_wakes_while_as_many_spares_as_members_are_absent() {
     service.start_supervisor();
     service.start_gateway(0);
     assert_eq!(value(&shop.uri, "SELECT 1"), "1");
+}
+
+#[test]
+fn a_branch_that_is_repeated_while_it_is_made_says_so() {
+    let service = Service::start("database-busy-branch");
+    service.create("shop", &[]);
+    (0..6).for_each(|node| service.cluster.pause_node(node));
+    let branch = || {
+        let mut command = service.quorumctl();
+        command.args(["database", "branch", "shop", "staging"]);
+        let child = command.stderr(Stdio::piped()).spawn().expect("run quorumctl");
+        std::thread::sleep(Duration::from_secs(1));
+        child
+    };
+    let (mut first, second) = (branch(), branch());
+    (0..6).for_each(|node| service.cluster.resume_node(node));
+    assert!(first.wait().expect("the first branch").success());
+    let note = second.wait_with_output().expect("the second branch").stderr;
+    let note = String::from_utf8(note).expect("text");
+    assert!(note.contains("already exists, and has the data of 20"), "{note}");
 }
 
 /// A deleted branch provides a signed UUID. A clone with it is what a kill before the first record leaves.
