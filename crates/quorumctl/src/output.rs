@@ -19,7 +19,7 @@ pub(super) const ALLOW_WORKERS: &str =
 /// Says what a new copy does not do by itself. `remedy` allows its workers.
 pub(super) fn print_held_back(remedy: &str) {
     eprintln!(
-        "quorumctl: in the copy, subscriptions are disabled, and background workers and Citus cannot reach other servers. To allow the latter: {remedy}"
+        "quorumctl: in the copy, any subscriptions are disabled, and extensions such as pg_cron or Citus cannot reach other servers. To allow such extensions: {remedy}"
     );
 }
 

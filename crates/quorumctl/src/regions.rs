@@ -16,10 +16,9 @@ pub fn describe(located: &LocatedVolume) -> Regions {
             .relay_report()
             .map_or_else(Relay::default, |listing| relay(&listing, Lsn::INVALID)),
     });
-    let vdl = located.members().map(|(_, status)| status.vdl).max();
     let followers = located.followers().into_iter().map(|listing| Follower {
         volume: listing.report.volume.0,
-        relay: relay(&listing, vdl.unwrap_or_default()),
+        relay: relay(&listing, durable_end(located)),
         name: Some(listing.report.name).filter(|name| !name.is_empty()),
     });
     Regions {
@@ -36,7 +35,20 @@ pub fn describe(located: &LocatedVolume) -> Regions {
     }
 }
 
+pub(crate) fn durable_end(located: &LocatedVolume) -> Lsn {
+    let vdl = located.members().map(|(_, status)| status.vdl).max();
+    vdl.unwrap_or_default()
+}
+
 /// A relay that is not streaming does not know how far the source is, so `source_vdl` takes the place of its figure.
+pub(crate) fn source_end(listing: &FollowerListing, source_vdl: Lsn) -> Lsn {
+    let report = &listing.report;
+    match listing.is_current() && report.state == FollowerState::Streaming {
+        true => report.source_vdl,
+        false => report.source_vdl.max(source_vdl),
+    }
+}
+
 fn relay(listing: &FollowerListing, source_vdl: Lsn) -> Relay {
     let report = &listing.report;
     let state = match report.state {
@@ -46,10 +58,7 @@ fn relay(listing: &FollowerListing, source_vdl: Lsn) -> Relay {
         FollowerState::Diverged => RelayState::Diverged,
         FollowerState::Gap => RelayState::Gap,
     };
-    let end = match state {
-        RelayState::Streaming => report.source_vdl,
-        _ => report.source_vdl.max(source_vdl),
-    };
+    let end = source_end(listing, source_vdl);
     // A relay that has never reached the source does not know how long the follower was away before.
     let is_known = end.is_valid() || !listing.is_current();
     Relay {

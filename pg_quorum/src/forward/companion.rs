@@ -351,7 +351,7 @@ fn refuse_writer(reason: String) -> ! {
         "could not connect to the writer to forward the statement",
         |report| {
             report.set_detail(reason).set_hint(
-                "During a failover, try again. Otherwise check pg_quorum.forward_conninfo, and the writer's pg_hba.conf.",
+                "During a failover, try again. If the database sleeps in the primary's region, start it there. Otherwise check pg_quorum.forward_conninfo, and the writer's pg_hba.conf.",
             )
         },
     )

@@ -140,6 +140,11 @@ fn the_source_lifts_the_bound_alone_and_a_cut_link_then_delays_nothing() {
         &east,
         "state = 'silent' AND lag_bytes > 0 AND lag_seconds > 0 FROM quorum.followers",
     );
+    wait_for(
+        "the status counts what the silent follower lacks",
+        PATIENCE,
+        || regions[EAST].status()["followers"][0]["lag_bytes"].as_u64() > Some(0),
+    );
 
     regions[EAST].run("follower set --max-loss off");
     assert!(commit.join().unwrap());

@@ -16,7 +16,7 @@ const MAX_LAG_MS: u64 = 60_000;
 const BOUND_GRACE: Duration = Duration::from_secs(2);
 const RUN_RELAY: &str = "start the supervisor of this region, or quorumctl follower run";
 const FINISH_SWITCHOVER: &str =
-    "repeat quorumctl follower switchover in the region that is to be the primary";
+    "repeat quorumctl --volume NAME follower switchover in the region that is to be the primary";
 
 pub fn examine(located: &LocatedVolume) -> Vec<Finding> {
     let regions = describe(located);
@@ -39,7 +39,7 @@ pub fn examine(located: &LocatedVolume) -> Vec<Finding> {
             findings.push(Finding::problem(
                 Check::Regions,
                 format!("commits wait for follower {}, {reason}", bound.follower),
-                "bring it back, or lift the bound: quorumctl follower set --max-loss off",
+                "bring it back, or lift the bound: quorumctl --volume NAME follower set --max-loss off",
             ));
         }
     }
@@ -135,7 +135,7 @@ fn follower(located: &LocatedVolume, follower: &Follower) -> Finding {
                 "the former primary {} has not been heard since the promotion, and may take commits",
                 follower.volume
             ),
-            "when its nodes answer, run quorumctl follower rejoin there; if it is gone for good, run quorumctl follower remove here",
+            "when its nodes answer, run quorumctl --volume NAME follower rejoin --source NODES there, with this region's nodes; if it is gone for good, run quorumctl --volume NAME follower remove UUID here",
         );
     }
     judge(format!("follower {}", follower_text(follower)), &follower.relay)
@@ -150,12 +150,14 @@ fn judge(message: String, relay: &Relay) -> Finding {
             "wait until it has caught up; check the link between the regions, and the follower's disks"
         }
         RelayState::Disconnected => {
-            "check the link between the regions, the nodes of both, and the relay's credentials for the source"
+            "check the link between the regions, the nodes of both, and the relay's credentials for the source. If the source's region is lost, run quorumctl --volume NAME follower promote in the follower's"
         }
-        RelayState::Diverged => "run quorumctl follower rejoin in the follower's region",
+        RelayState::Diverged => {
+            "run quorumctl --volume NAME follower rejoin --source NODES in the follower's region, with the primary's nodes"
+        }
         RelayState::Gap => "delete the follower, and create it again",
         RelayState::Silent => {
-            "check its relay and the link between the regions; if it was promoted, run quorumctl follower rejoin here. If it is gone for good, run quorumctl follower remove"
+            "check its relay and the link between the regions; if it was promoted, run quorumctl --volume NAME follower rejoin --source NODES here, with its nodes. If it is gone for good, run quorumctl --volume NAME follower remove UUID"
         }
     };
     Finding::problem(Check::Regions, message, remedy)

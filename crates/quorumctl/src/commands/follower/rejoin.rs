@@ -205,7 +205,7 @@ fn describe(rejoined: &Rejoined) -> String {
         ));
     }
     lines.push(match rejoined.replaced {
-        Some(old) => format!("It replaces volume {old}. Stop that one's servers, and create them again with quorumctl replica create."),
+        Some(old) => format!("It replaces volume {old}. For a managed database, run quorumctl database adopt again.\nOtherwise stop that volume's servers, and create them again with quorumctl replica create."),
         None => "The source has all of its log, so its servers go on as replicas.".to_owned(),
     });
     if !rejoined.remaining.is_empty() {

@@ -39,7 +39,8 @@ pub async fn run(invocation: &Invocation<'_>, command: &Remove) -> Result<bool> 
     );
     ensure!(
         own.loss_bound().is_none_or(|bound| bound.follower != follower),
-        "commits wait for {follower}: lift the bound first, with quorumctl follower set --max-loss off"
+        "commits wait for {follower}: lift the bound first, with quorumctl --volume {} follower set --max-loss off",
+        label(&own)
     );
     let was_known = forget_follower(&own_config(invocation, &own)?, follower).await?;
     match (invocation.json, was_known) {
@@ -48,7 +49,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &Remove) -> Result<bool> 
         }
         (false, true) => print_text(&format!("{} has forgotten {follower}.\n", label(&own)))?,
         (false, false) => print_text(&format!(
-            "{} knows no follower {follower}, so nothing was changed.\n",
+            "{} knows no follower {follower}, so nothing was changed. Check --volume, and the UUID in quorumctl follower status.\n",
             label(&own)
         ))?,
     }
@@ -64,7 +65,7 @@ pub async fn leave_source(invocation: &Invocation<'_>, source: &SourceVolume, fo
     };
     if let Err(error) = leaving.await {
         eprintln!(
-            "quorumctl: the source {} may still miss this follower ({error:#}); run there: quorumctl follower remove {follower}",
+            "quorumctl: the source {0} may still miss this follower ({error:#}); run there: quorumctl --volume {0} follower remove {follower}",
             source.volume
         );
     }

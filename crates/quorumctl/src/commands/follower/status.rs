@@ -4,12 +4,13 @@ use anyhow::{Result, ensure};
 use client::LocatedVolume;
 use quorum::follow::{FollowerListing, FollowerState, is_handed_over};
 use serde::Serialize;
-use types::VolumeId;
+use types::{Lsn, VolumeId};
 
 use super::set::{self, BoundJson};
 use super::{Volumes, label};
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text, report_problems, table};
+use crate::regions::{durable_end, source_end};
 
 #[derive(Serialize, Debug)]
 struct Role {
@@ -42,8 +43,10 @@ struct Report {
 }
 
 impl Report {
-    fn of(listing: &FollowerListing) -> Report {
+    /// `known_vdl` is where the source's own nodes say that it is.
+    fn of(listing: &FollowerListing, known_vdl: Lsn) -> Report {
         let report = &listing.report;
+        let source_vdl = source_end(listing, known_vdl);
         Report {
             volume: report.volume,
             name: report.name.clone(),
@@ -53,11 +56,8 @@ impl Report {
                 false => format!("its relay has not reported for {} s", listing.age.as_secs()),
             },
             vdl: report.vdl.to_string(),
-            source_vdl: report
-                .source_vdl
-                .is_valid()
-                .then(|| report.source_vdl.to_string()),
-            lag_bytes: report.source_vdl.bytes_since(report.vdl),
+            source_vdl: source_vdl.is_valid().then(|| source_vdl.to_string()),
+            lag_bytes: source_vdl.bytes_since(report.vdl),
             lag_seconds: listing.lag().as_millis() as f64 / 1000.0,
         }
     }
@@ -84,7 +84,7 @@ impl Report {
 
 impl Role {
     fn of(located: &LocatedVolume) -> Role {
-        let source = located.membership.source();
+        let (source, vdl) = (located.membership.source(), durable_end(located));
         Role {
             volume: located.volume,
             name: located.name().map(ToString::to_string),
@@ -92,8 +92,8 @@ impl Role {
             source: source.map(|source| source.volume),
             source_nodes: source.map(|source| source.nodes.clone()).unwrap_or_default(),
             is_handed_over: is_handed_over(located.volume, &located.membership),
-            relay: located.relay_report().as_ref().map(Report::of),
-            followers: located.followers().iter().map(Report::of).collect(),
+            relay: located.relay_report().map(|it| Report::of(&it, Lsn::INVALID)),
+            followers: located.followers().iter().map(|it| Report::of(it, vdl)).collect(),
             bound: located.loss_bound().map(Into::into),
         }
     }
