@@ -7,6 +7,8 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
 const READ_BYTES: usize = 64 << 10;
 /// The most reads to have under way in one direction of a connection.
 const QUEUED_READS: usize = 1024;
@@ -73,6 +75,13 @@ impl Link {
     }
 
     fn connect(&self, client: &TcpStream, port: u16) -> io::Result<()> {
+        // Clients give up and try again for as long as the link is cut, so their threads must not pile up.
+        while self.0.is_cut.load(Ordering::Relaxed) {
+            let pause = Timespec::try_from(CUT_POLL).expect("a short time");
+            if poll(&mut [PollFd::new(client, PollFlags::RDHUP)], Some(&pause))? > 0 {
+                return Ok(());
+            }
+        }
         // TCP's handshake takes a round trip.
         self.wait_until(Instant::now() + 2 * self.delay());
         let server = TcpStream::connect(("127.0.0.1", port))?;
