@@ -115,7 +115,12 @@ fn settings_are_equal_in_a_new_directory_after_a_failover_and_in_a_branch(servic
     assert_settings(service, uri, &expected);
 
     let branch: Access = service.database(&["branch", NAME, "copy", "--replicas", "1"]);
-    assert_settings(service, &branch.uri, &expected);
+    let held_back = |line: &String| line.replace("allow_workers|on", "allow_workers|off");
+    assert_settings(
+        service,
+        &branch.uri,
+        &Vec::from_iter(expected.iter().map(held_back)),
+    );
     wait_for_answer(
         service,
         &branch.uri,
