@@ -113,7 +113,7 @@ pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::heal::{SplitObstacle, SplitStep};
 pub use quorum::writer::{Attachment, Fenced};
 pub use rebuild::{RebuildFailure, RebuildPlan};
-pub use record::{RecordError, save_record, set_loss_bound, set_quota};
+pub use record::{RecordError, copy_quota, save_record, set_loss_bound, set_quota};
 pub use rename::{RenameError, Renamed, current_name, last_renaming, rename_volume};
 pub use restore::{Restore, RestoreError, ShareSource};
 pub use restore_nodes::{RestoreNodesError, choose_restore_membership, choose_restore_nodes};

@@ -55,10 +55,7 @@ pub async fn save_record(config: &ClientConfig, content: Vec<u8>) -> Result<u64,
 /// See [`RecordError`].
 pub async fn set_quota(config: &ClientConfig, limit_bytes: Option<NonZeroU64>) -> Result<(), RecordError> {
     let located = locate_quorum(config).await?;
-    let version = ValueVersion {
-        epoch: ValueVersion::TOOL_EPOCH,
-        number: next_number(located.quota_report().map(|report| report.quota.version.number)),
-    };
+    let version = next_quota_version(located.quota_report().map(|report| report.quota.version));
     save(
         config,
         located,
@@ -66,6 +63,29 @@ pub async fn set_quota(config: &ClientConfig, limit_bytes: Option<NonZeroU64>) -
         Quota { version, limit_bytes }.into(),
     )
     .await
+}
+
+/// Regions compare the versions of their quotas as times. The number of an inherited version is years ahead, and its epoch is lower anyway.
+fn next_quota_version(last: Option<ValueVersion>) -> ValueVersion {
+    let epoch = ValueVersion::TOOL_EPOCH;
+    let last = last.filter(|last| last.epoch == epoch);
+    ValueVersion {
+        epoch,
+        number: next_number(last.map(|last| last.number)),
+    }
+}
+
+/// Gives the configured volume the quota of `original`, unless it has a later one. The quota keeps its date.
+///
+/// # Errors
+/// See [`RecordError`].
+#[doc(hidden)]
+pub async fn copy_quota(original: &LocatedVolume, config: &ClientConfig) -> Result<(), RecordError> {
+    let Some(report) = original.quota_report() else {
+        return Ok(());
+    };
+    let located = locate_quorum(config).await?;
+    save(config, located, ValueName::Quota, report.quota.into()).await
 }
 
 /// Saves the bound on loss of the configured source on a write quorum. `None` lifts it. It applies to all commits that begin afterwards.
@@ -143,4 +163,18 @@ async fn send(
     let members = Members::of(located, transport)?;
     let answers = members.ask(Quorum::Write, call, |()| true).await;
     answers.map(drop).map_err(RecordError::NoQuorum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copys_first_quota_has_the_present_date() {
+        let inherited = next_quota_version(None).inherited();
+        let first = next_quota_version(Some(inherited));
+        assert!(first > inherited);
+        assert!(first <= next_quota_version(None));
+        assert!(first < next_quota_version(Some(first)));
+    }
 }

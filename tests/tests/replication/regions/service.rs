@@ -292,6 +292,7 @@ fn a_new_primary_fences_the_old_one_when_its_nodes_return() {
 #[test]
 fn a_rejoin_without_a_zone_frees_the_name_and_leaves_nothing_behind() {
     let mut pair = Pair::start("regions-rejoined", true);
+    pair.east.run(&["set", "shop", "--quota", "1GB"]);
     let follower: Access = pair.west.database(&["adopt", "shop"]);
     wait_for_rows(&pair.west, &follower.reader_uri, 1);
     // This ends the relay.
@@ -305,6 +306,7 @@ fn a_rejoin_without_a_zone_frees_the_name_and_leaves_nothing_behind() {
     .unwrap();
     pair.west.start_supervisor();
     pair.west.psql(&follower.uri, "INSERT INTO t VALUES (4)");
+    pair.west.run(&["set", "shop", "--quota", "2GB"]);
 
     let lost_zone = pair.east.cluster.zone("az3");
     for node in (0..6).filter(|node| !lost_zone.contains(node)) {
@@ -322,6 +324,10 @@ fn a_rejoin_without_a_zone_frees_the_name_and_leaves_nothing_behind() {
     let rejoined: Access = pair.east.database(&["adopt", "shop"]);
     assert_ne!(rejoined.volume, pair.source.volume);
     wait_for_value(&pair.east, &rejoined.reader_uri, "SELECT sum(n) FROM t", "5");
+    pair.east
+        .wait_until("shop", "the new primary's quota", |database| {
+            database.layout.as_ref().and_then(|it| it.quota_bytes) == Some(2 << 30)
+        });
 
     for node in lost_zone {
         pair.east.cluster.start_node(node);

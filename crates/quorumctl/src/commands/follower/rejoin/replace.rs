@@ -5,8 +5,8 @@
 use anyhow::{Context, Result, ensure};
 use archive::{ArchiveError, Timestamp};
 use client::{
-    ClientConfig, CloneError, CloneIdentity, LocatedVolume, NewClone, clone_volume_as, locate_volume,
-    rename_volume, set_quota,
+    ClientConfig, CloneError, CloneIdentity, LocatedVolume, NewClone, clone_volume_as, copy_quota,
+    locate_volume, rename_volume,
 };
 use quorum::QuorumSet;
 use quorum::fork::ForkError;
@@ -216,8 +216,8 @@ impl Replacement<'_> {
             "volume {} was to replace this one, but does not follow the source: delete one of them",
             successor.volume
         );
-        if let Some(quota) = self.old.quota().filter(|_| lost.is_some()) {
-            set_quota(&successor.config, Some(quota.limit_bytes)).await?;
+        if lost.is_some() {
+            copy_quota(self.old, &successor.config).await?;
         }
         let name = self.old.name();
         if let Some(name) = name.filter(|name| located.name() != Some(name)) {
