@@ -22,6 +22,15 @@ pub fn configuration(server: &Server) -> BTreeSet<(String, String)> {
     all.filter(|(name, _)| !is_local_parameter(name)).collect()
 }
 
+/// Returns the configuration that a clone or restore of such a server has.
+#[must_use]
+pub fn of_copy(mut original: BTreeSet<(String, String)>) -> BTreeSet<(String, String)> {
+    let workers = |value: &str| ("pg_quorum.allow_workers".to_owned(), value.to_owned());
+    original.remove(&workers("on"));
+    original.insert(workers("off"));
+    original
+}
+
 /// # Panics
 /// If the server has another configuration.
 #[track_caller]

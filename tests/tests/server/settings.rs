@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use deployment::{Server, Settings, ShutdownMode, capture};
 use pg_quorum_tests::cluster::{Cluster, Plan, refused_start};
-use pg_quorum_tests::configuration::{assert_configuration, configuration};
+use pg_quorum_tests::configuration::{assert_configuration, configuration, of_copy};
 use pg_quorum_tests::ports::free_ports;
 use pg_quorum_tests::{members, sql, wait_for};
 
@@ -147,7 +147,7 @@ fn every_server_of_a_volume_has_the_settings_of_its_writer() {
     );
     let clone = quorumctl(&cluster, "volume clone");
     let clone = started(&cluster, "clone", &format!("--volume {clone} compute create"));
-    assert_configuration(&clone, &expected);
+    assert_configuration(&clone, &of_copy(expected));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 
 use deployment::ShutdownMode;
-use pg_quorum_tests::configuration::{assert_configuration, configuration};
+use pg_quorum_tests::configuration::{assert_configuration, configuration, of_copy};
 
 use crate::archive::archived::{Archived, entries, execute, folder, value};
 
@@ -20,7 +20,7 @@ fn a_restore_has_the_newest_settings_but_does_not_depend_on_them() {
     server.stop(ShutdownMode::Fast).unwrap();
     archived.wait_until_archived();
     let restored = archived.attach(&archived.restore(""));
-    assert_configuration(&restored, &expected);
+    assert_configuration(&restored, &of_copy(expected));
     assert_eq!(
         value(&restored, "SELECT pg_stat_get_tuples_inserted('t'::regclass)"),
         "1"
