@@ -16,6 +16,11 @@ pub fn lost(old: VolumeId, end: Lsn) -> (VolumeId, u64) {
     )
 }
 
+/// Returns the system identifier that release 0.2.0 gave that clone.
+pub fn earlier_lost_identifier(old: VolumeId, end: Lsn) -> u64 {
+    (1 << 62) | (mixed(old, end.0) >> 66) as u64
+}
+
 fn volume(bits: u128) -> VolumeId {
     VolumeId(uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid())
 }

@@ -25,7 +25,8 @@ impl Rig {
             // On a busy machine, a replica may lag by more than the default.
             .with("pg_quorum.forward_wait", "60s")
             .with("max_connections", MAX_CONNECTIONS)
-            .with("autovacuum", "off");
+            // With autovacuum turned off, CREATE INDEX leaves a table's statistics alone from version 18 on, and plans change.
+            .with("autovacuum_naptime", "1d");
         let plan = Plan {
             warms_cache: true,
             settings,

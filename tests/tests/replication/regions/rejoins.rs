@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{ClientConfig, HeldVolume};
+use client::{ClientConfig, CloneIdentity, HeldVolume, NewClone, clone_volume_as};
 use deployment::{Server, ShutdownMode};
 use pg_quorum_tests::cluster::Plan;
 use pg_quorum_tests::ledger::Ledger;
@@ -156,6 +156,45 @@ fn a_killed_rejoin_continues_from_the_regions_archive() {
 fn uuid(region: &Region, name: &str) -> VolumeId {
     let status = region.json(&format!("--volume {name} follower status"));
     serde_json::from_value(status[0]["volume"].clone()).expect("a UUID")
+}
+
+#[test]
+fn a_rejoin_takes_the_clone_that_release_0_2_0_has_left() {
+    let mut regions = Regions::without_follower("rejoin-earlier", &plan_with("--backtrack-seconds 3600"));
+    regions.create_follower();
+    let (east, _west) = diverge(&mut regions);
+    east.kill_everything().expect("kill the old writer");
+    let old = uuid(&regions[EAST], "shop");
+    let mut config = ClientConfig::parse(&regions[EAST].nodes()).expect("addresses");
+    config.volume = Some(old);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    runtime.block_on(async {
+        let owner = HeldVolume::owner("a test".to_owned());
+        let held = HeldVolume::take(&config, &owner, Taker::Tool, true).await;
+        let held = held.expect("take the volume");
+        let end = held.attachment.vdl;
+        held.release().await;
+        // The arithmetic of that release.
+        const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+        let product = (old.0.as_u128() ^ u128::from(end.0)).wrapping_mul(ODD);
+        let bits = (product ^ (product >> 64)).wrapping_mul(ODD);
+        let clone = NewClone {
+            volume: VolumeId(uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid()),
+            name: Some("shop-lost-2026-12-01".parse().expect("a name")),
+            until: None,
+            token: None,
+        };
+        let identity = CloneIdentity {
+            system_identifier: (1 << 62) | (bits >> 66) as u64,
+            replication: None,
+        };
+        clone_volume_as(&config, &clone, identity).await.expect("clone");
+    });
+
+    let rejoined = regions[EAST].json(&rejoin(&regions, EAST, "shop"));
+    assert_eq!(rejoined["lost"]["name"], "shop-lost-2026-12-01", "{rejoined}");
+    let lost = open_lost(&mut regions, EAST);
+    assert_eq!(value(&lost, "SELECT sum(a) FROM t"), "31");
 }
 
 /// A third follower has what the promoted one has missed. It is pointed at that one, as by a rejoin that is interrupted.

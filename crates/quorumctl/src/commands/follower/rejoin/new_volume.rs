@@ -36,6 +36,8 @@ pub fn successor_of(old: VolumeId, command: &Rejoin) -> Result<VolumeId> {
 pub struct NewVolume {
     pub volume: VolumeId,
     pub system_identifier: u64,
+    /// What it has instead if release 0.2.0 began the rejoin.
+    earlier_identifier: Option<u64>,
     /// Names the volume, and has its token.
     pub config: ClientConfig,
 }
@@ -59,7 +61,10 @@ impl NewVolume {
     pub fn lost(old: VolumeId, end: Lsn, config: &ClientConfig, command: &Rejoin) -> Result<NewVolume> {
         let token = command.clone_token.as_deref();
         let (volume, cluster) = rejoin::lost(old, end);
-        NewVolume::new(chosen(token, volume)?, cluster, config, token, "--clone-token")
+        Ok(NewVolume {
+            earlier_identifier: Some(rejoin::earlier_lost_identifier(old, end)),
+            ..NewVolume::new(chosen(token, volume)?, cluster, config, token, "--clone-token")?
+        })
     }
 
     fn new(
@@ -81,6 +86,7 @@ impl NewVolume {
         Ok(NewVolume {
             volume,
             system_identifier,
+            earlier_identifier: None,
             config,
         })
     }
@@ -92,8 +98,9 @@ impl NewVolume {
             return Ok(None);
         }
         let located = locate_volume(&self.config).await?;
+        let is_own = |found| found == self.system_identifier || Some(found) == self.earlier_identifier;
         ensure!(
-            system_identifier(&located) == Some(self.system_identifier),
+            system_identifier(&located).is_some_and(is_own),
             "volume {} already exists: --new-token and --clone-token must each be for a new volume",
             self.volume
         );
