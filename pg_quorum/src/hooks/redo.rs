@@ -11,6 +11,8 @@
 //! over.
 
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_guard;
@@ -27,8 +29,9 @@ use crate::link::log_check::{self, Fingerprint};
 use crate::local::presence_file::table;
 use crate::local::{cache_files, md_files};
 use crate::os::patch::Patch;
+use crate::pg::process::worker;
 use crate::pg::xlog::redo;
-use crate::pg::{report, version};
+use crate::pg::{report, server, version};
 use crate::reads::replica_files;
 use crate::shared::{self, PageId, SharedState};
 
@@ -91,6 +94,7 @@ unsafe extern "C-unwind" fn begin(reader: *mut XLogReaderState) -> bool {
     if !shared.is_replica() {
         return false;
     }
+    wait_for_link(shared);
     // SAFETY: guaranteed by the caller.
     unsafe {
         let fingerprint = Fingerprint {
@@ -116,6 +120,15 @@ unsafe extern "C-unwind" fn begin(reader: *mut XLogReaderState) -> bool {
         _ => begin_pages(shared, &record),
     };
     is_done.unwrap_or_else(|error| cannot_replay(&error))
+}
+
+/// After a crash restart, the postmaster would start no worker until the standby opens (`maybe_start_bgworkers`, postmaster.c 18.6).
+/// But redo may need a page before that, such as the visibility map of a truncated table.
+fn wait_for_link(shared: &SharedState) {
+    while shared.link_pid.load(Ordering::Relaxed) == 0 && !server::is_stopping() {
+        worker::request_start();
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 fn cannot_replay(error: &dyn std::fmt::Display) -> ! {

@@ -37,6 +37,33 @@ fn with_replica(name: &str, settings: Settings) -> (Cluster, Server) {
     (cluster, replica)
 }
 
+/// Redo reads the visibility map of a truncated table before the replica opens.
+#[test]
+fn a_replica_whose_processes_restart_replays_a_truncation() {
+    let (cluster, replica) = with_replica("replica-truncation", Settings::default());
+    let (mut writer, mut reader) = (cluster.connect(), sql::connect(&replica.uri()));
+    execute_each(
+        &mut writer,
+        "CREATE TABLE t AS SELECT generate_series(1, 10000) AS a; VACUUM t; DELETE FROM t WHERE a > 500; VACUUM t",
+    );
+    assert_eq!(
+        sql::value(&mut writer, "SELECT pg_relation_size('t') / 8192"),
+        "3"
+    );
+    catch_up(&mut writer, &mut reader);
+    let backend = sql::value(&mut reader, "SELECT pg_backend_pid()");
+    let mut witness = sql::connect(&replica.uri());
+    deployment::kill(backend.parse().expect("a process"), Signal::KILL);
+    wait_for("the sessions have ended", Duration::from_secs(60), || {
+        witness.batch_execute("SELECT 1").is_err()
+    });
+    wait_for("the replica opens", Duration::from_secs(60), || {
+        let count = Client::connect(&replica.uri(), NoTls)
+            .and_then(|mut reader| reader.query_one("SELECT count(*) FROM t", &[]));
+        count.is_ok_and(|row| row.get::<_, i64>(0) == 500)
+    });
+}
+
 #[test]
 fn a_replica_shows_what_its_writer_has_committed() {
     let (mut cluster, replica) = with_replica(

@@ -76,6 +76,15 @@ pub fn register() {
         .load();
 }
 
+/// Asks the postmaster to start the workers that are due.
+pub fn request_start() {
+    unsafe extern "C" {
+        fn SendPostmasterSignal(reason: std::ffi::c_int);
+    }
+    // SAFETY: sets a flag in shared memory, and sends a signal.
+    unsafe { SendPostmasterSignal(version::WORKER_CHANGE_SIGNAL) }
+}
+
 /// Returns how many workers have been requested, of which some were left out. The server must not start afterwards.
 ///
 /// `RegisterBackgroundWorker` (bgworker.c 15.18) counts all requests in a private variable. Each further request raises that count

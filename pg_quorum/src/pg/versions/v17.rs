@@ -25,6 +25,8 @@ pub const PARALLEL_MESSAGES_CONTEXT: &CStr = c"HandleParallelMessages";
 
 /// The offset of the pointer to the next element in `BackgroundWorkerList`, which is an `slist_head` (bgworker.c).
 pub const NEXT_WORKER_AT: usize = std::mem::offset_of!(pg_sys::slist_node, next);
+/// `PMSIGNAL_BACKGROUND_WORKER_CHANGE` (pmsignal.h), which has no binding.
+pub const WORKER_CHANGE_SIGNAL: std::ffi::c_int = 5;
 
 /// Does nothing: no record that changes pages has invalidations.
 pub fn send_invalidations(_record: &Record<'_>) {}

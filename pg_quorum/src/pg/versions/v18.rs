@@ -35,6 +35,8 @@ pub const PARALLEL_MESSAGES_CONTEXT: &CStr = c"ProcessParallelMessages";
 
 /// The offset of the pointer to the next element in `BackgroundWorkerList`, which is a `dlist_head` (bgworker.c).
 pub const NEXT_WORKER_AT: usize = offset_of!(pg_sys::dlist_node, next);
+/// `PMSIGNAL_BACKGROUND_WORKER_CHANGE` (pmsignal.h), which has no binding.
+pub const WORKER_CHANGE_SIGNAL: std::ffi::c_int = 6;
 
 /// Whether a page from a file has a valid header and checksum.
 ///

@@ -27,6 +27,8 @@ pub const PARALLEL_MESSAGES_CONTEXT: &CStr = c"HandleParallelMessages";
 pub const SHARED_STRUCTS: &[(&CStr, usize)] = &[];
 /// The offset of the pointer to the next element in `BackgroundWorkerList`, which is an `slist_head` (bgworker.c).
 pub const NEXT_WORKER_AT: usize = std::mem::offset_of!(pg_sys::slist_node, next);
+/// `PMSIGNAL_BACKGROUND_WORKER_CHANGE` (pmsignal.h), which has no binding.
+pub const WORKER_CHANGE_SIGNAL: std::ffi::c_int = 5;
 /// The offset of `currPos.firstItem` in `BTScanOpaqueData` (nbtree.h).
 pub const BTREE_MATCHES_AT: usize = 120;
 
