@@ -30,8 +30,8 @@ thread_local! {
     static MODES: Cell<Option<Modes>> = const { Cell::new(None) };
     /// The modes with which it began. An error undoes later changes, so AND CHAIN then continues with these.
     static FIRST_MODES: Cell<Option<Modes>> = const { Cell::new(None) };
-    /// After AND CHAIN, whether the chain continues with a commit or with a rollback.
-    static CHAINS_AT_COMMIT: Cell<Option<bool>> = const { Cell::new(None) };
+    /// After AND CHAIN, whether the chain continues with a commit or with a rollback, and the modes that it inherits.
+    static CHAIN: Cell<Option<(bool, Modes)>> = const { Cell::new(None) };
     static IS_MOVED: Cell<bool> = const { Cell::new(false) };
     static HAS_READ_HERE: Cell<bool> = const { Cell::new(false) };
     static HAS_READ_CLOCK: Cell<bool> = const { Cell::new(false) };
@@ -95,22 +95,15 @@ pub fn is_serializable() -> bool {
 }
 
 /// Applies the part of BEGIN or SET TRANSACTION that PostgreSQL does not see, with the checks of variable.c 15.18.
-pub fn change_modes(change: ModeChange) {
-    let reject = |message: &str| {
-        report::error(
-            PgSqlErrorCode::ERRCODE_ACTIVE_SQL_TRANSACTION,
-            message,
-            |report| report,
-        )
-    };
+pub fn change_modes(change: ModeChange) -> Result<(), &'static str> {
     let (mut modes, is_nested) = (modes(), backend::savepoint_depth() > 0);
     match change.is_serializable {
         Some(is_wanted) if is_wanted == is_serializable() => {}
         Some(_) if backend::has_taken_snapshot() => {
-            reject("SET TRANSACTION ISOLATION LEVEL must be called before any query")
+            return Err("SET TRANSACTION ISOLATION LEVEL must be called before any query");
         }
         Some(_) if is_nested => {
-            reject("SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction")
+            return Err("SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction");
         }
         _ => {}
     }
@@ -118,15 +111,25 @@ pub fn change_modes(change: ModeChange) {
     match (change.is_read_only, is_read_only()) {
         (Some(true), false) => modes.read_only_in = Some(Subtransaction::current()),
         (Some(false), true) if is_nested => {
-            reject("cannot set transaction read-write mode inside a read-only transaction")
+            return Err("cannot set transaction read-write mode inside a read-only transaction");
         }
         (Some(false), true) if backend::has_taken_snapshot() => {
-            reject("transaction read-write mode must be set before any query")
+            return Err("transaction read-write mode must be set before any query");
         }
         (Some(false), true) => modes.read_only_in = None,
         _ => {}
     }
     MODES.set(Some(modes));
+    Ok(())
+}
+
+/// Raises an error of [`change_modes`].
+pub fn reject_modes(message: &str) {
+    report::error(
+        PgSqlErrorCode::ERRCODE_ACTIVE_SQL_TRANSACTION,
+        message,
+        |report| report,
+    )
 }
 
 /// Returns the transaction's modes as the settings of the same meaning.
@@ -146,11 +149,22 @@ pub(super) fn modes_as_settings() -> [(&'static CStr, CString); 3] {
 /// Makes the next transaction inherit the modes of the one that is about to end, or that an error has already ended.
 /// A commit that fails ends the chain.
 pub fn chain(is_commit: bool) {
-    if MODES.get().is_none() {
-        MODES.set(FIRST_MODES.get());
-    } else {
-        CHAINS_AT_COMMIT.set(Some(is_commit));
-    }
+    let Some(modes) = MODES.get() else {
+        return MODES.set(FIRST_MODES.get());
+    };
+    // A commit passes on the READ ONLY of an open savepoint, and a rollback does not (`CommitTransactionCommand`, xact.c 15.20).
+    let is_inherited = match is_commit || backend::savepoint_depth() == 0 {
+        true => is_read_only(),
+        false => modes.read_only_in == Some(Subtransaction::TOP),
+    };
+    let read_only_in = is_inherited.then_some(Subtransaction::TOP);
+    CHAIN.set(Some((
+        is_commit,
+        Modes {
+            read_only_in,
+            ..modes
+        },
+    )));
 }
 
 pub fn end_transaction(is_committed: bool) {
@@ -158,13 +172,10 @@ pub fn end_transaction(is_committed: bool) {
     HAS_READ_CLOCK.set(false);
     HAS_READ_HERE.set(false);
     IS_MOVED.set(false);
-    let modes = MODES.take().map(|modes| Modes {
-        read_only_in: modes.read_only_in.filter(|level| *level == Subtransaction::TOP),
-        ..modes
-    });
-    if CHAINS_AT_COMMIT.take() == Some(is_committed) {
-        MODES.set(modes);
-        FIRST_MODES.set(modes);
+    MODES.set(None);
+    if let Some((_, modes)) = CHAIN.take().filter(|(is_commit, _)| *is_commit == is_committed) {
+        MODES.set(Some(modes));
+        FIRST_MODES.set(Some(modes));
     }
 }
 

@@ -221,7 +221,8 @@ fn apply(change: &Setting) {
         routing::change_modes(ModeChange {
             is_read_only: Some(change.value.as_c_str() == c"on"),
             is_serializable: None,
-        });
+        })
+        .unwrap_or_else(routing::reject_modes);
     } else {
         settings::set(&change.name, &change.value, change.author, change.scope);
     }

@@ -35,6 +35,8 @@ struct Utility {
     discard: Option<&'static CStr>,
     /// After AND CHAIN, whether the transaction is about to commit.
     chain: Option<bool>,
+    /// Why the modes cannot change. BEGIN first opens its block, or warns that it is open.
+    rejected_modes: Option<&'static str>,
 }
 
 unsafe extern "C-unwind" fn process_utility(
@@ -61,6 +63,7 @@ unsafe extern "C-unwind" fn process_utility(
         receiver,
         discard: None,
         chain: None,
+        rejected_modes: None,
     };
     // SAFETY: the arguments that this hook was called with. This frame has no guard and nothing to drop.
     unsafe {
@@ -162,7 +165,7 @@ unsafe extern "C-unwind" fn route(utility: *mut Utility) -> *mut ErrorData {
             }
             // SAFETY: the command is of this kind.
             let (statement, change) = unsafe { commands::split_modes(utility.statement) };
-            routing::change_modes(change);
+            utility.rejected_modes = routing::change_modes(change).err();
             utility.statement = statement;
             None
         }
@@ -225,6 +228,9 @@ fn need_of(command: Command, name: impl FnOnce() -> String) -> Option<Need> {
 unsafe extern "C-unwind" fn finish(utility: *const Utility) -> *mut ErrorData {
     // SAFETY: guaranteed by the caller.
     let utility = unsafe { &*utility };
+    if let Some(message) = utility.rejected_modes {
+        routing::reject_modes(message);
+    }
     if let Some(is_commit) = utility.chain {
         routing::chain(is_commit);
     }
