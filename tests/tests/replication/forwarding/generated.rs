@@ -103,12 +103,14 @@ fn session(random: &mut Random) -> Vec<String> {
 }
 
 /// A forwarded statement fails when it runs, so its Bind and its description may precede an error that the writer raises earlier.
-fn outcome(answers: &[String]) -> Vec<&String> {
+/// Its parameters travel in binary form, for which the context of an error has no placeholder of the value.
+fn outcome(answers: &[String]) -> Vec<String> {
     let has_failed = answers.iter().any(|answer| answer.starts_with("E "));
     let is_preamble = |answer: &String| answer.starts_with("2 ") || answer.starts_with("T ");
     answers
         .iter()
         .filter(|answer| !(has_failed && is_preamble(answer)))
+        .map(|answer| answer.replace(r" = \'...\'|", "|"))
         .collect()
 }
 
