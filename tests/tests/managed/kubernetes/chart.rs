@@ -176,7 +176,7 @@ fn a_lost_claim_is_replaced(cluster: &Installation) {
         &lost,
         r#"--patch={"metadata": {"finalizers": null}}"#,
     ]);
-    plane.kubectl(&["delete", "pod/pg-quorum-node-b-1"]);
+    cluster.delete_pods("pg-quorum-node-b-1", &[]);
     cluster.wait_for_pods("node", 6);
     assert_ne!(disk(), lost);
     let segments = plane
@@ -320,7 +320,7 @@ fn databases_are_adopted_after_a_loss_of_all_keys(cluster: &Installation) {
     cluster.scale_operator(0);
     plane.kubectl(&["annotate", "pvc", all, "pg-quorum.internal/used-"]);
     plane.kubectl(&["delete", "secret", "--selector=app.kubernetes.io/component=keys"]);
-    plane.kubectl(&["delete", "pod", all, "--now"]);
+    cluster.delete_pods(all, &["--now"]);
     cluster.scale_operator(1);
     cluster.wait_for_pods("node", 6);
     cluster.quorumctl("adopt shop");

@@ -134,6 +134,27 @@ impl Installation {
         pods
     }
 
+    /// Deletes the pods with a name or selector, and waits until they are gone. kubectl would sometimes wait for ever for a
+    /// replacement of the same name.
+    pub fn delete_pods(&self, which: &str, flags: &[&str]) {
+        let uids = |which: &[&str]| {
+            let get = [
+                "get",
+                "pods",
+                "--no-headers",
+                "--output=custom-columns=UID:.metadata.uid",
+            ];
+            self.plane.kubectl(&[&get, which].concat())
+        };
+        let deleted = uids(&[which]);
+        self.plane
+            .kubectl(&[&["delete", "pods", which, "--wait=false"], flags].concat());
+        wait_for(&format!("the pods {which} are gone"), TIMEOUT, || {
+            let present = uids(&[]);
+            !deleted.split_whitespace().any(|uid| present.contains(uid))
+        });
+    }
+
     /// Sets the number of the operator's pods, and waits for it.
     pub fn scale_operator(&self, count: usize) {
         self.plane.kubectl(&[

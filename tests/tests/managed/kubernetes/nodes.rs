@@ -113,9 +113,7 @@ fn changed_addresses_and_a_lost_volume_heal_by_themselves() {
             )
         };
         let before = addresses();
-        cluster
-            .plane
-            .kubectl(&["delete", "pods", "--selector=app.kubernetes.io/component=node"]);
+        cluster.delete_pods("--selector=app.kubernetes.io/component=node", &[]);
         workload.wait_for_commits();
         assert!(addresses().iter().all(|address| !before.contains(address)));
 
