@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! backtrack/<applied>-<log_from>/     in hexadecimal; its age is that of the directory
+//!                               /base the ID of the import that it grew from, except up to release 0.2.0
 //! ```
 //! A snapshot covers every LSN since it was made, so the newest one that is older than the window is the oldest to keep. When
 //! the disk is short of room, the oldest ones are removed and none is made.
@@ -14,9 +15,11 @@ use std::{fs, io};
 use parking_lot::Mutex;
 use quorum::values::ValueName;
 use types::Lsn;
+use uuid::Uuid;
 
 use super::NodeConfig;
 use crate::derived::{Derived, DerivedError, OpenSnapshot, Snapshot, remove_directory};
+use crate::disk::{Disk, RealDisk};
 use crate::log::{DiskPressure, HotLog, LogHold};
 use crate::segment::Segment;
 use crate::tasks::resume_panic;
@@ -26,6 +29,7 @@ const SNAPSHOTS_PER_WINDOW: u32 = 3;
 /// How often to check whether a snapshot is to be made or removed.
 const INTERVAL: Duration = Duration::from_secs(1);
 const UNFINISHED: &str = "new";
+const BASE_FILE: &str = "base";
 
 /// The kept snapshots of one segment.
 pub struct Backtrack {
@@ -43,6 +47,7 @@ struct KeptSnapshot {
     dir: PathBuf,
     applied: Lsn,
     log_from: Lsn,
+    base: Option<Uuid>,
     made: SystemTime,
     _log: LogHold,
 }
@@ -56,6 +61,9 @@ impl KeptSnapshot {
             dir: dir.to_owned(),
             applied: lsn(applied)?,
             log_from,
+            base: fs::read_to_string(dir.join(BASE_FILE))
+                .ok()
+                .and_then(|id| id.parse().ok()),
             made: dir.metadata().ok()?.modified().ok()?,
             _log: log.hold(log_from),
         })
@@ -157,6 +165,10 @@ impl Backtrack {
             .rposition(|snapshot| snapshot.age() >= window)
             .unwrap_or(0);
         let without_log = kept.partition_point(|snapshot| snapshot.log_from < self.log.begin());
+        // An import that no writer has used can be replaced with another one.
+        let base = derived.base().map(|imported| imported.base.id);
+        let replaced =
+            kept.partition_point(|snapshot| snapshot.base.zip(base).is_some_and(|(own, base)| own != base));
         let in_the_way = match pressure {
             DiskPressure::Low => 0,
             DiskPressure::Short => kept.len().min(1),
@@ -169,7 +181,7 @@ impl Backtrack {
             );
         }
         let unfinished = self.dir.join(UNFINISHED);
-        for snapshot in kept.drain(..outdated.max(without_log).max(in_the_way)) {
+        for snapshot in kept.drain(..outdated.max(without_log).max(replaced).max(in_the_way)) {
             // A crash must not leave half of a snapshot under its name.
             let is_renamed = fs::rename(&snapshot.dir, &unfinished).is_ok();
             remove_directory(if is_renamed { &unfinished } else { &snapshot.dir });
@@ -190,8 +202,11 @@ impl Backtrack {
     fn make(&self, derived: &Derived, unfinished: &Path) -> io::Result<Option<KeptSnapshot>> {
         let _whole_log = self.log.hold(Lsn::INVALID);
         let Snapshot {
-            applied, log_from, ..
+            base,
+            applied,
+            log_from,
         } = derived.snapshot(unfinished).map_err(io::Error::other)?;
+        RealDisk.replace(&unfinished.join(BASE_FILE), base.base.id.to_string().as_bytes())?;
         let dir = self.dir.join(format!("{:016x}-{:016x}", applied.0, log_from.0));
         fs::rename(unfinished, &dir)?;
         fs::File::open(&self.dir)?.sync_all()?;

@@ -11,10 +11,10 @@ use proto::convert::PeerQuestion;
 use quorum::fork::ForkError;
 use storage_service::derived::Derived;
 use storage_service::node::Condition;
-use types::{Lsn, ShareCount, VolumeId};
+use types::{Base, Lsn, ShareCount, VolumeId};
 
 use crate::derived_damage::{files_below, flip_a_bit, noise, table};
-use crate::derived_support::{BASE, FACTS, wait_until};
+use crate::derived_support::{BASE, FACTS, empty_base, wait_until};
 use crate::six_nodes::{Six, Writer, keep_little_log, silently};
 
 /// Creates an empty volume. Returns the nodes that hold the table's first block, and the others.
@@ -91,6 +91,66 @@ async fn four_voters_make_no_import_and_no_clone_with_a_share_in_one_zone() {
         Err(CloneError::NoFork { reason, .. }) => assert_eq!(reason, ForkError::TooFewHolders(share)),
         other => panic!("{other:?}"),
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_volume_whose_first_import_was_abandoned_is_cloned_at_an_earlier_lsn() {
+    let six = Six::start_with(|config| {
+        config.backtrack = Duration::from_secs(3600);
+        config.derived.idle_before_round = Duration::from_millis(200);
+    })
+    .await;
+    create(&six).await;
+    let has_snapshot_of_its_base = |six: &Six, node: usize| {
+        let base = derived(six, node)
+            .base()
+            .map(|imported| imported.base.id.to_string());
+        let segment = six
+            .directory(node)
+            .join(format!("segments/{}", six.segment(node).id()));
+        let snapshots = std::fs::read_dir(segment.join("backtrack"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        snapshots
+            .flat_map(|snapshot| std::fs::read_to_string(snapshot.path().join("base")))
+            .any(|id| Some(id) == base)
+    };
+    let abandoned = Base {
+        id: uuid::Uuid::new_v4(),
+        lsn: BASE,
+    };
+    for node in 0..6 {
+        let derived = derived(&six, node);
+        derived.begin_import(abandoned, FACTS).unwrap();
+        derived.import_items(abandoned, empty_base()).unwrap();
+        derived.finish_import(abandoned).unwrap();
+    }
+    for node in 0..6 {
+        wait_until("the first import has a snapshot", || {
+            has_snapshot_of_its_base(&six, node)
+        });
+    }
+    let mut writer = six.import_into_created().await;
+    for node in 0..6 {
+        wait_until("the second one has", || has_snapshot_of_its_base(&six, node));
+    }
+    let until = writer.commit(0).await;
+    writer.commit(1).await;
+    writer.commit(2).await;
+    for node in 0..6 {
+        wait_until("the pages are newer", || {
+            derived(&six, node).applied_lsn() > until
+        });
+    }
+    let new = NewClone {
+        volume: VolumeId::random(),
+        name: None,
+        until: Some(until),
+        token: None,
+    };
+    let cloned = clone_volume(&six.config(), &new).await.unwrap();
+    assert_eq!((cloned.lsn, cloned.missing), (until, Vec::new()));
 }
 
 /// Commits more than two files of log. Returns its end.
