@@ -21,3 +21,7 @@ pub const OLDEST_CLIENT_VERSION: u64 = 3;
 /// The header of an announcement with the expiry of the server's certificate, in seconds since 1970. The connection's own
 /// certificate would not show a renewal.
 pub const CERTIFICATE_EXPIRY_HEADER: &str = "certificate-expires-at";
+
+/// The header of a `FollowLog` call that asks for the log in the archive of a follower's source.
+#[doc(hidden)]
+pub const SOURCE_ARCHIVE_HEADER: &str = "from-source-archive";

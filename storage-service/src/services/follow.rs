@@ -50,6 +50,7 @@ pub(super) async fn follow_log(
     chunks: Chunks,
 ) -> Result<(), NoAnswer> {
     let grant = Grant::of(&request)?;
+    let is_for_source_archive = request.metadata().contains_key(proto::SOURCE_ARCHIVE_HEADER);
     let request = request.into_inner();
     let context = RequestContext::try_from(
         request
@@ -63,7 +64,7 @@ pub(super) async fn follow_log(
         .try_acquire()
         .map_err(|_| Status::resource_exhausted("the node has too many streams of log"))?;
     let open = segments.find(&context).await?;
-    if request.from_source_archive {
+    if is_for_source_archive {
         return send_source_archive(segments.config(), &open.segment, Lsn(request.from_lsn), &chunks).await;
     }
     let stream = FollowStream {

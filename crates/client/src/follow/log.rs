@@ -156,7 +156,6 @@ impl Task {
         let request = v1::FollowLogRequest {
             context: Some(voter.context.into()),
             from_lsn: self.position().0,
-            from_source_archive: false,
         };
         let timeouts = &self.config.transport.timeouts;
         let mut chunks = within(

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use proto::v1;
 use quorum::RequestContext;
+use tonic::metadata::MetadataValue;
 use types::{Epoch, Lsn, SegmentMember};
 
 use super::HeldVolume;
@@ -47,11 +48,12 @@ async fn append_from(held: &HeldVolume, member: &SegmentMember) -> Result<(), Ca
         epoch: Epoch::NONE,
         ..held.attachment.context(member.segment)
     };
-    let request = v1::FollowLogRequest {
+    let mut request = tonic::Request::new(v1::FollowLogRequest {
         context: Some(context.into()),
         from_lsn: appender.appended_to().0,
-        from_source_archive: true,
-    };
+    });
+    let asked = MetadataValue::from_static("1");
+    request.metadata_mut().insert(proto::SOURCE_ARCHIVE_HEADER, asked);
     let mut chunks = within(transport.timeouts.connect, node.wal().follow_log(request)).await?;
     loop {
         let chunk = tokio::time::timeout(CHUNK_TIMEOUT, chunks.message()).await;
