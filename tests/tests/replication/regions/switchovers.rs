@@ -38,16 +38,21 @@ fn check_all(regions: &Regions, ledger: &Ledger) {
     }
 }
 
-/// Waits until a switchover to `region` is not refused for its lag or its replica.
+/// Waits until a switchover to `region` is not refused for its lag or its replica. Neither matters once the region is the primary.
 fn wait_until_ready(regions: &Regions, region: usize) {
+    let mut is_primary = false;
     wait_for("the follower is ready", PATIENCE, || {
-        let relay = &regions[region].status()["relay"];
-        relay["state"] == "streaming" && relay["lag_seconds"].as_f64() < Some(1.0)
+        let status = regions[region].status();
+        let relay = &status["relay"];
+        is_primary = status["role"] == "primary";
+        is_primary || relay["state"] == "streaming" && relay["lag_seconds"].as_f64() < Some(1.0)
     });
-    wait_until(
-        &regions[region].servers[0],
-        "count(*) > 0 FROM quorum.replicas WHERE state = 'streaming'",
-    );
+    if !is_primary {
+        wait_until(
+            &regions[region].servers[0],
+            "count(*) > 0 FROM quorum.replicas WHERE state = 'streaming'",
+        );
+    }
 }
 
 /// Commits a number on each server in turn, until `is_done`. Returns those that were acknowledged, and how often the writer has changed. If two
@@ -140,8 +145,8 @@ fn begin(regions: &Regions, region: usize) -> (Child, impl Iterator<Item = Strin
     (tool, messages.lines().map_while(Result::ok))
 }
 
-/// Starts a switchover, and kills it `pause` after it has printed `line`.
-fn interrupt(regions: &Regions, region: usize, line: &str, pause: Duration) {
+/// Starts a switchover, and kills it when it has printed `line`, and `pause` has returned.
+fn interrupt(regions: &Regions, region: usize, line: &str, pause: impl FnOnce()) {
     let (mut tool, mut lines) = begin(regions, region);
     let mut seen = Vec::new();
     assert!(
@@ -151,7 +156,7 @@ fn interrupt(regions: &Regions, region: usize, line: &str, pause: Duration) {
             .any(|text| text.contains(line)),
         "{seen:?}"
     );
-    std::thread::sleep(pause);
+    pause();
     tool.kill().expect("kill quorumctl");
     tool.wait().expect("wait for quorumctl");
 }
@@ -161,15 +166,21 @@ fn a_killed_switchover_continues_when_it_is_repeated() {
     let (regions, mut ledger) = start("killed-switchovers");
     let load = ledger.start_at(&regions.writer_uri(), CLIENTS);
     let places = [
-        ("ending the sessions", 0),
-        ("ending the sessions", 500),
-        ("has stopped at", 0),
-        ("has stopped at", 150),
+        ("ending the sessions", Some(0)),
+        ("ending the sessions", Some(500)),
+        ("has stopped at", Some(0)),
+        ("has stopped at", Some(150)),
+        ("has stopped at", None),
     ];
-    for ((line, pause_ms), region) in places.into_iter().zip([WEST, EAST].repeat(2)) {
+    for ((line, pause_ms), region) in places.into_iter().zip([WEST, EAST].repeat(3)) {
         load.wait_for_progress(50, PATIENCE);
         wait_until_ready(&regions, region);
-        interrupt(&regions, region, line, Duration::from_millis(pause_ms));
+        interrupt(&regions, region, line, || match pause_ms {
+            Some(pause_ms) => std::thread::sleep(Duration::from_millis(pause_ms)),
+            None => wait_for("the follower is promoted", PATIENCE, || {
+                regions[region].status()["role"] == "primary"
+            }),
+        });
         assert!(
             [WEST, EAST]
                 .iter()
