@@ -36,6 +36,7 @@ pub fn rows(world: &World, uri: &str) -> Result<Rows, String> {
 pub fn all(world: &World, model: &mut Model) {
     let is_up = [0, 1].map(|region| model.is_up(region));
     let relays_to = [0, 1].map(|region| model.relays_to(region));
+    let is_whole = [0, 1].map(|region| model.is_whole(region));
     let is_parted = model.is_parted();
     for (name, database) in &mut model.databases {
         let primary = database.primary;
@@ -47,11 +48,11 @@ pub fn all(world: &World, model: &mut Model) {
         }
         roles(world, name, database, is_informed);
         if is_up[primary] {
-            described(world, name, database, primary);
+            described(world, name, database, primary, is_whole[primary]);
             writer(world, name, database);
         }
         if database.has_follower() && is_up[1 - primary] {
-            described(world, name, database, 1 - primary);
+            described(world, name, database, 1 - primary, is_whole[1 - primary]);
             follower(world, name, database, relays_to[1 - primary]);
         }
     }
@@ -85,7 +86,9 @@ pub fn roles(world: &World, name: &str, database: &Database, is_informed: [bool;
 }
 
 /// Policy and URIs have not changed unasked, and quota and shares are as ordered.
-fn described(world: &World, name: &str, database: &Database, region: Region) {
+///
+/// A copy of a moment before a split begins with whole stores, which keep the other share's pages until all zones are there.
+fn described(world: &World, name: &str, database: &Database, region: Region, is_whole: bool) {
     let side = database.sides[region].as_ref().unwrap();
     eventually(|| {
         let shown = show(world, region, name)?;
@@ -95,7 +98,7 @@ fn described(world: &World, name: &str, database: &Database, region: Region) {
         );
         let layout = shown
             .layout
-            .map(|it| (it.quota_bytes, it.share_count, it.is_splitting));
+            .map(|it| (it.quota_bytes, it.share_count, it.is_splitting && is_whole));
         let expected = (
             database.settings.quota_gb.map(|quota| quota << 30),
             side.shares,

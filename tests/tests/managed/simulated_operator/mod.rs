@@ -87,7 +87,30 @@ fn each_verb_leaves_what_the_model_expects() {
 }
 
 mod long {
+    use super::model::Trouble;
     use super::*;
+
+    #[test]
+    fn a_rejoin_from_before_a_split_finishes_it_when_its_zone_returns() {
+        let (mut world, mut model) = (World::start(), Model::default());
+        for verb in [
+            Verb::Create("shop", 0),
+            Verb::Follow("shop"),
+            Verb::Fail(Trouble::Link),
+            Verb::Split("shop", 0),
+            Verb::Promote("shop"),
+            Verb::Recover,
+            Verb::Fail(Trouble::Zone(0, "az2")),
+        ] {
+            take(&Step::plain(verb), &mut world, &mut model);
+        }
+        // After ten seconds without log, the nodes build pages beyond the fork. The rejoin then takes their first snapshot.
+        std::thread::sleep(std::time::Duration::from_secs(15));
+        take(&Step::plain(Verb::Rejoin("shop")), &mut world, &mut model);
+        let layout = checks::show(&world, 0, "shop").unwrap().layout.unwrap();
+        assert!(layout.is_splitting, "{layout:?}");
+        take(&Step::plain(Verb::Recover), &mut world, &mut model);
+    }
 
     #[test]
     fn the_steps_of_a_new_seed_leave_what_the_model_expects() {
