@@ -106,7 +106,7 @@ fn session(random: &mut Random) -> Vec<String> {
 /// Its parameters travel in binary form, for which the context of an error has no placeholder of the value.
 fn outcome(answers: &[String]) -> Vec<String> {
     let has_failed = answers.iter().any(|answer| answer.starts_with("E "));
-    let is_preamble = |answer: &String| answer.starts_with("2 ") || answer.starts_with("T ");
+    let is_preamble = |answer: &String| ["2 ", "T ", "n "].iter().any(|tag| answer.starts_with(tag));
     answers
         .iter()
         .filter(|answer| !(has_failed && is_preamble(answer)))
