@@ -11,6 +11,7 @@ pub mod checks;
 pub mod cluster;
 pub mod configuration;
 pub mod disk;
+pub mod emulator;
 pub mod eviction;
 pub mod fork;
 mod initdb;

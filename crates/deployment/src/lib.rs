@@ -45,7 +45,9 @@ pub use installation::{
 };
 pub use layout::{DeploymentLayout, NODE_NAMES};
 pub use node::{NodeFlags, NodeProcess, six_nodes, start_embedded, tail};
-pub use packages::{RELEASE_TEST_DISKS, bare_root_archive, package_directory};
+pub use packages::{
+    RELEASE_TEST_DISKS, bare_root_archive, package_directory, systemd_root_archive, test_package_directory,
+};
 pub use postgres_source::{PostgresSource, extension_source, pg_isolation_regress, pg_regress};
 pub use process::{
     all_processes, descendants, is_alive, is_alive_as, kill, wait_until_gone, wait_until_reaped,

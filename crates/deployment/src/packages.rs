@@ -29,3 +29,18 @@ pub fn bare_root_archive(binaries: &Binaries) -> Result<PathBuf> {
     );
     Ok(Path::new(CACHE_DIRECTORY).join(name))
 }
+
+/// Returns the path of a tar archive of a Debian that has this server, systemd and needrestart installed.
+///
+/// # Errors
+/// If the server is not installed.
+#[doc(hidden)]
+pub fn systemd_root_archive(binaries: &Binaries) -> Result<PathBuf> {
+    Ok(bare_root_archive(binaries)?.with_extension("systemd.tar"))
+}
+
+/// Returns the directory with the packages of the tests' own build.
+#[doc(hidden)]
+pub fn test_package_directory(major: PgMajor) -> PathBuf {
+    target_directory().join(format!("test-packages/postgresql-{major}"))
+}

@@ -5,4 +5,5 @@ mod interface;
 mod manual;
 mod packages;
 mod releases;
+mod systemd;
 mod upgrade;

@@ -1,11 +1,13 @@
 //! Bare Debian systems for the suite `packages`. They have only apt and the essential packages installed. PostgreSQL's
-//! packages lie in apt's cache there, so that the test needs no network.
+//! packages lie in apt's cache there, so that the test needs no network. The system for the suite `systemd` has them installed.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, anyhow};
 use deployment::{
     Binaries, CACHE_DIRECTORY, RELEASE_TEST_DISKS, as_root, bare_root_archive, capture, debian_release, run,
+    systemd_root_archive,
 };
 use types::PgMajor;
 
@@ -34,8 +36,25 @@ pub fn mmdebstrap() -> Result<Command> {
     Ok(command)
 }
 
+/// Creates the archive of a system that boots, if it is missing.
+pub fn bootstrap_with_systemd(major: PgMajor) -> Result<()> {
+    let options = [
+        format!("--include=adduser,dbus,needrestart,postgresql-{major},systemd-sysv"),
+        format!(r#"--customize-hook=chroot "$1" pg_dropcluster {major} main"#),
+    ];
+    create(&systemd_root_archive(&Binaries::of(major))?, major, &options)
+}
+
 fn bootstrap_one(major: PgMajor) -> Result<()> {
-    let archive = bare_root_archive(&Binaries::of(major))?;
+    let download = format!("apt-get install --yes --download-only postgresql-{major} adduser");
+    let options = [
+        "--skip=cleanup/apt".to_owned(),
+        format!("--customize-hook=APT_CONFIG=$MMDEBSTRAP_APT_CONFIG {download}"),
+    ];
+    create(&bare_root_archive(&Binaries::of(major))?, major, &options)
+}
+
+fn create(archive: &Path, major: PgMajor, options: &[String]) -> Result<()> {
     if archive.exists() {
         return Ok(());
     }
@@ -43,13 +62,10 @@ fn bootstrap_one(major: PgMajor) -> Result<()> {
     report::step(&format!("Bootstrapping a bare Debian {release}"));
     let new = archive.with_extension("new.tar");
     run(as_root("install")?.args(["-d", "-m", "755", CACHE_DIRECTORY]))?;
-    let download = format!("apt-get install --yes --download-only postgresql-{major} adduser");
     capture(
         mmdebstrap()?
-            .args(["--skip=cleanup/apt", "--dpkgopt=force-unsafe-io"])
-            .arg(format!(
-                "--customize-hook=APT_CONFIG=$MMDEBSTRAP_APT_CONFIG {download}"
-            ))
+            .arg("--dpkgopt=force-unsafe-io")
+            .args(options)
             .arg(release)
             .arg(&new)
             .args(setup::source_entries("deb", release)?),

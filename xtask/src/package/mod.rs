@@ -14,8 +14,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use clap::Args;
 use deployment::{
-    Binaries, PostgresSource, capture, cargo_profile, is_in_debian, package_directory, run, target_directory,
-    workspace_root,
+    Binaries, PostgresSource, capture, cargo_profile, distribution_major, is_in_debian, package_directory,
+    run, target_directory, test_package_directory, workspace_root,
 };
 use types::PgMajor;
 
@@ -54,7 +54,8 @@ pub fn package(options: &PackageOptions) -> Result<()> {
     for major in &options.postgres {
         setup::build(&setup::install_postgres(*major)?)?;
     }
-    for package in assemble(&options.postgres, options.operator || options.images)? {
+    let with_operator = options.operator || options.images;
+    for package in assemble(&options.postgres, with_operator, package_directory)? {
         println!("{}", package.display());
     }
     if options.images {
@@ -74,6 +75,19 @@ pub fn prepare_test() -> Result<()> {
     let majors = PgMajor::ALL.map(|major| major.to_string()).join(",");
     run(&mut setup::cargo(&["xtask", "package", "--postgres", &majors]))?;
     bare_root::bootstrap(&[PgMajor::V15, PgMajor::V17])
+}
+
+/// Prepares the suite `systemd`: an emulator, a system for it, and packages of the tests' build.
+///
+/// # Errors
+/// The machine cannot be set up, or the build fails.
+pub fn prepare_systemd_test() -> Result<()> {
+    let major = distribution_major();
+    setup::install_tools(&["mmdebstrap"])?;
+    setup::install_emulator()?;
+    setup::prepare_postgres(major)?;
+    assemble(&[major], false, test_package_directory)?;
+    bare_root::bootstrap_with_systemd(major)
 }
 
 /// Prepares the suite `images`.
@@ -100,7 +114,11 @@ pub fn prepare_kubelet_test(major: PgMajor) -> Result<()> {
 }
 
 /// Packages what has been built. Each version's directory gets all packages that a machine needs.
-fn assemble(majors: &[PgMajor], with_operator: bool) -> Result<Vec<PathBuf>> {
+fn assemble(
+    majors: &[PgMajor],
+    with_operator: bool,
+    directory_of: fn(PgMajor) -> PathBuf,
+) -> Result<Vec<PathBuf>> {
     setup::install_tools(&["help2man"])?;
     report::step("Assembling the packages");
     let scratch = tempfile::tempdir()?;
@@ -114,7 +132,7 @@ fn assemble(majors: &[PgMajor], with_operator: bool) -> Result<Vec<PathBuf>> {
     }
     let mut packages = Vec::new();
     for major in majors {
-        let directory = package_directory(*major);
+        let directory = directory_of(*major);
         if directory.exists() {
             fs::remove_dir_all(&directory).with_context(|| format!("remove {}", directory.display()))?;
         }

@@ -1,9 +1,9 @@
-//! The emulator and the guest's files for the suite `kubelet`, in `target/guest`.
+//! The emulator, its kernel, and the guest's files for the suite `kubelet`, in `target/guest`.
 //!
 //! All packages are only unpacked. Installing them would start containerd on this machine, and replace its kernel.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use deployment::{as_root, capture, target_directory};
@@ -30,11 +30,11 @@ USER 65535:65535
 ENTRYPOINT ["/busybox", "sleep", "365d"]
 "#;
 
-/// Fetches the missing parts.
+/// Fetches the emulator, the kernel and the guest's files, if they are missing.
 ///
 /// # Errors
 /// A download fails.
-pub fn prepare_guest() -> Result<()> {
+pub fn install_emulator() -> Result<PathBuf> {
     let directory = target_directory().join("guest");
     if !directory.exists() {
         report::step("Fetching QEMU, Linux and containerd");
@@ -42,6 +42,15 @@ pub fn prepare_guest() -> Result<()> {
         fetch(draft.path())?;
         fs::rename(draft.path(), &directory)?;
     }
+    Ok(directory)
+}
+
+/// Fetches the missing parts, and builds the image for pods' namespaces.
+///
+/// # Errors
+/// A download fails.
+pub fn prepare_guest() -> Result<()> {
+    let directory = install_emulator()?;
     install_tools(&["buildah"])?;
     let containerfile = directory.join("Containerfile");
     fs::write(&containerfile, SANDBOX_CONTAINERFILE)?;

@@ -33,7 +33,7 @@ pub use cargo_tools::{install_nextest, install_semver_checks};
 pub use conda::has_conda;
 pub use extension::{install_extension, sql_files};
 pub use extension_packages::install_extension_packages;
-pub use guest::prepare_guest;
+pub use guest::{install_emulator, prepare_guest};
 pub use kubernetes::{OPERATOR, build_operator, check_chart, install_kubernetes};
 pub use packages::{install_django, install_packages, install_tools};
 pub use postgres_source::prepare_postgres_source;

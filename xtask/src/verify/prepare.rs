@@ -46,6 +46,7 @@ pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
         }
         "packages" => package::prepare_test(),
         "source_build" => setup::install_source_build(&Binaries::of(major)),
+        "systemd" => package::prepare_systemd_test(),
         "upgrade" => Release::RECORDED
             .iter()
             .try_for_each(|release| setup::install_release(*release, &Binaries::of(major))),

@@ -39,7 +39,9 @@ fn missing_for_server(major: PgMajor) -> Option<&'static str> {
 
 fn missing_for_suite(suite: &str) -> Option<&'static str> {
     match suite {
-        "extensions" | "images" | "kubelet" | "packages" | "source_build" | "versions" if !is_debian() => {
+        "extensions" | "images" | "kubelet" | "packages" | "source_build" | "systemd" | "versions"
+            if !is_debian() =>
+        {
             Some(DEBIAN)
         }
         "chart" | "kubelet" | "kubernetes" | "packages" | "versions" if !has_conda() => Some(CONDA),

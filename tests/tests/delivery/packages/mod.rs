@@ -18,7 +18,7 @@ fn packages(major: PgMajor) -> Vec<PathBuf> {
 }
 
 /// Returns a block of commands in docs/install/packages.md, for this version. The first has the number 1.
-fn manual_commands(number: usize, major: PgMajor) -> String {
+pub fn manual_commands(number: usize, major: PgMajor) -> String {
     let manual = fs::read_to_string(workspace_root().join("docs/install/packages.md")).unwrap();
     let rest = manual.split("```sh\n").nth(number).unwrap();
     let (commands, _) = rest.split_once("```").unwrap();

@@ -6,9 +6,10 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
 use deployment::{capture, tail, target_directory};
+use pg_quorum_tests::emulator;
 use pg_quorum_tests::kubernetes::{ControlPlane, HOST, ip};
 use serde_json::{Value, json};
 
@@ -20,15 +21,8 @@ const ADDRESS: &str = "10.201.0.2";
 const POD_NETWORK: &str = "10.244.128.0/24";
 const SHELL_PORT: u16 = 23;
 const VOLUMES: usize = 12;
-/// With `-icount`, the guest's clock advances by a nanosecond for each instruction, so a slow host causes no timeouts in the guest.
-/// Westmere has instructions for CRC and AES, but not AVX, which is slow to emulate.
-const MACHINE: &str =
-    "-accel tcg,tb-size=1024 -icount shift=0 -cpu Westmere -smp 1 -m 4G -nodefaults -no-user-config -no-reboot
-    -display none -serial stdio
-    -drive id=root,file=guest.img,format=raw,if=none,cache=unsafe -device nvme,drive=root,serial=root
-    -netdev tap,id=net,ifname=guest,script=no,downscript=no -device virtio-net-pci,netdev=net,romfile=";
-const KERNEL_OPTIONS: &str = "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off norandmaps \
-    nowatchdog audit=0 apparmor=0 init_on_alloc=0 psi=0 tsc=reliable no_timer_check cryptomgr.notests";
+const NETWORK: &str =
+    "-netdev tap,id=net,ifname=guest,script=no,downscript=no -device virtio-net-pci,netdev=net,romfile=";
 
 pub struct Guest {
     emulator: Child,
@@ -38,9 +32,7 @@ pub struct Guest {
 impl Guest {
     /// Boots the guest, imports the images, offers persistent volumes, and waits until the Node is ready.
     pub fn start(plane: &ControlPlane) -> Guest {
-        let files = target_directory().join("guest");
-        assert!(files.exists(), "run this with cargo xtask test kubelet");
-        create_disk(&files, plane).unwrap();
+        create_disk(&emulator::files(), plane).unwrap();
         ip(&format!(
             "tuntap add guest mode tap
              address add {ROUTER}/24 dev guest
@@ -48,8 +40,9 @@ impl Guest {
              route add {POD_NETWORK} via {ADDRESS}"
         ));
         let console = plane.directory().join("console.log");
-        let mut command = emulator(&files);
-        command.current_dir(plane.directory()).stdin(Stdio::null());
+        let options = format!("ADDRESS={ADDRESS} ROUTER={ROUTER} init=/usr/bin/busybox -- sh /test/init.sh");
+        let mut command = emulator::command(plane.directory(), &options);
+        command.args(NETWORK.split_whitespace());
         let mut guest = Guest {
             emulator: command.stdout(File::create(&console).unwrap()).spawn().unwrap(),
             directory: plane.directory().to_owned(),
@@ -94,7 +87,7 @@ impl Drop for Guest {
             }
         }
         let _already_gone = self.emulator.kill().and_then(|()| self.emulator.wait());
-        let _best_effort = fs::remove_file(self.directory.join("guest.img"));
+        let _best_effort = fs::remove_file(self.directory.join(emulator::DISK));
     }
 }
 
@@ -109,29 +102,6 @@ fn run_script(script: &str) -> anyhow::Result<String> {
         Some(output) => Ok(output.to_owned()),
         None => anyhow::bail!("{output}"),
     }
-}
-
-/// Returns the command for the unpacked QEMU, which has its own libraries.
-fn emulator(files: &Path) -> Command {
-    let usr = files.join("emulator/usr");
-    let libraries = usr.join("lib/x86_64-linux-gnu");
-    let mut command = Command::new(libraries.join("ld-linux-x86-64.so.2"));
-    command.arg("--library-path").arg(&libraries);
-    command
-        .arg(usr.join("bin/qemu-system-x86_64"))
-        .args(MACHINE.split_whitespace());
-    command.env("QEMU_MODULE_DIR", libraries.join("qemu"));
-    for firmware in ["share/qemu", "share/seabios"] {
-        command.arg("-L").arg(usr.join(firmware));
-    }
-    command
-        .arg("-kernel")
-        .arg(files.join("vmlinuz"))
-        .arg("-append")
-        .arg(format!(
-            "{KERNEL_OPTIONS} ADDRESS={ADDRESS} ROUTER={ROUTER} init=/usr/bin/busybox -- sh /test/init.sh"
-        ));
-    command
 }
 
 fn create_disk(files: &Path, plane: &ControlPlane) -> anyhow::Result<()> {
@@ -155,10 +125,7 @@ fn create_disk(files: &Path, plane: &ControlPlane) -> anyhow::Result<()> {
     fs::write(test.join("kubelet.yaml"), kubelet_configuration().to_string())?;
     fs::write(test.join("containerd.toml"), include_str!("containerd.toml"))?;
     fs::write(test.join("init.sh"), include_str!("init.sh"))?;
-    let mut mkfs = Command::new("mkfs.ext4");
-    mkfs.args(["-q", "-O", "^has_journal,^metadata_csum", "-N", "200000", "-d"])
-        .arg(root);
-    capture(mkfs.arg(plane.directory().join("guest.img")).arg("32G")).map(drop)
+    emulator::create_disk(&root, plane.directory())
 }
 
 fn kubelet_configuration() -> Value {
