@@ -145,6 +145,12 @@ impl Regions {
         self[WEST].wait_for_state("streaming");
     }
 
+    /// Makes the other region reach this port of `region` directly.
+    pub fn bypass_link(&self, region: usize, port: u16) {
+        let table = self[1 - region].library.with_extension("so.ports");
+        std::fs::remove_file(table.join(port.to_string())).expect("forget a port");
+    }
+
     /// Makes the other region reach this port of `region` through the link.
     pub fn expose(&self, region: usize, port: u16) {
         let entry = self[1 - region]

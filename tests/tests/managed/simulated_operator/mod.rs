@@ -99,13 +99,25 @@ mod long {
             Verb::Fail(Trouble::Link),
             Verb::Split("shop", 0),
             Verb::Promote("shop"),
-            Verb::Recover,
-            Verb::Fail(Trouble::Zone(0, "az2")),
         ] {
             take(&Step::plain(verb), &mut world, &mut model);
         }
-        // After ten seconds without log, the nodes build pages beyond the fork. The rejoin then takes their first snapshot.
-        std::thread::sleep(std::time::Duration::from_secs(15));
+        let beyond_fork = world
+            .positions(0, "shop", "indexed_lsn")
+            .into_iter()
+            .min()
+            .unwrap();
+        for verb in [Verb::Recover, Verb::Fail(Trouble::Zone(0, "az2"))] {
+            take(&Step::plain(verb), &mut world, &mut model);
+        }
+        // Once the nodes have built pages beyond the fork, the rejoin takes their first snapshot.
+        world::eventually(|| {
+            let applied = world.positions(0, "shop", "applied_lsn");
+            let is_built = applied.len() >= 4 && applied.iter().all(|lsn| *lsn >= beyond_fork);
+            is_built
+                .then_some(())
+                .ok_or(format!("{applied:?} is below {beyond_fork}"))
+        });
         take(&Step::plain(Verb::Rejoin("shop")), &mut world, &mut model);
         let layout = checks::show(&world, 0, "shop").unwrap().layout.unwrap();
         assert!(layout.is_splitting, "{layout:?}");

@@ -206,6 +206,16 @@ impl World {
         serde_json::from_slice(&self.command(region, "volume list").output().unwrap().stdout).unwrap()
     }
 
+    /// Returns a position of each node that answers, by its key in `node status`.
+    pub fn positions(&self, region: Region, name: &str, key: &str) -> Vec<u64> {
+        let output = self
+            .command(region, &format!("--volume {name} node status"))
+            .output();
+        let nodes: Vec<serde_json::Value> = serde_json::from_slice(&output.unwrap().stdout).unwrap();
+        let answering = nodes.iter().filter(|node| node["error"].is_null());
+        answering.map(|node| node[key].as_u64().unwrap()).collect()
+    }
+
     /// Returns the findings of the region's `doctor` that are not green.
     pub fn complaints(&self, region: Region) -> Result<Vec<Finding>, String> {
         let response = Http::admin(&self.regions[region]).get("/v1/doctor");

@@ -1,6 +1,8 @@
 //! The follower's log stays its source's, whatever fails in between.
 
-use deployment::Signal;
+use std::time::Duration;
+
+use deployment::{Signal, capture};
 use pg_quorum_tests::ledger::Ledger;
 use pg_quorum_tests::regions::{EAST, PATIENCE, Regions, WEST};
 use pg_quorum_tests::{sql, wait_for};
@@ -77,6 +79,21 @@ fn the_relay_heals_its_follower() {
     });
     catch_up(&regions);
     assert_eq!(regions[WEST].status()["role"], "follower");
+}
+
+/// The relay would replace the two segments that go first, and the deletion would miss the new ones.
+#[test]
+fn the_relay_does_not_heal_a_follower_that_is_being_deleted() {
+    let regions = Regions::start("relay-deletion");
+    let west = &regions[WEST];
+    west.wait_until_restorable();
+    for node in &west.cluster.nodes[..2] {
+        regions.bypass_link(WEST, node.port);
+    }
+    regions.link.set_delay(Duration::from_millis(200));
+    capture(regions[EAST].place(&mut west.command("--volume shop volume delete --yes")))
+        .expect("the deletion");
+    assert_eq!(west.json("volume list"), serde_json::json!([]));
 }
 
 #[test]
