@@ -37,6 +37,7 @@ static ATTACH_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(60);
 static MIN_BULK_RATE_MB: GucSetting<i32> = GucSetting::<i32>::new(2);
 static MAX_UNSHIPPED_MB: GucSetting<i32> = GucSetting::<i32>::new(256);
 static MAX_UNINDEXED_MB: GucSetting<i32> = GucSetting::<i32>::new(32);
+static PAGE_THREADS: GucSetting<i32> = GucSetting::<i32>::new(0);
 static STALE_READS_TIMEOUT_S: GucSetting<i32> = GucSetting::<i32>::new(600);
 static LEASE_MS: GucSetting<i32> = GucSetting::<i32>::new(1500);
 static FAILOVER_PRIORITY: GucSetting<i32> = GucSetting::<i32>::new(1);
@@ -49,6 +50,9 @@ static HIBERNATE_CACHE: GucSetting<bool> = GucSetting::<bool>::new(false);
 static WARM_CACHE: GucSetting<bool> = GucSetting::<bool>::new(true);
 static CACHE_SIZE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
 static MIN_FREE_SPACE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
+
+pub const MAX_PAGE_THREADS: usize = 16;
+const CORES_PER_PAGE_THREAD: usize = 8;
 
 /// The value of `synchronous_standby_names` with which commits wait. No standby can have the name in it, because the
 /// name is longer than an `application_name`: a standby's reply must not release a commit.
@@ -264,9 +268,31 @@ pub fn define() {
         GucContext::Sighup,
         GucFlags::UNIT_MB,
     );
+    GucRegistry::define_int_guc(
+        c"pg_quorum.page_threads",
+        c"The number of threads that fetch pages from the storage nodes. With 0, there is one for each eight cores.",
+        c"Each has 16 MB of shared memory. With shares, as many further threads send WAL to the nodes that do not vote.",
+        &PAGE_THREADS,
+        0,
+        MAX_PAGE_THREADS as i32,
+        GucContext::Postmaster,
+        GucFlags::default(),
+    );
     define_for_failovers();
     define_for_serverless();
     forwarding::define();
+}
+
+/// The postmaster decides this once, before it starts any process or thread.
+pub fn page_threads() -> usize {
+    static THREADS: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
+    *THREADS.get_or_init(|| match usize::try_from(PAGE_THREADS.get()).unwrap_or(0) {
+        0 => {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            cores.div_ceil(CORES_PER_PAGE_THREAD).min(MAX_PAGE_THREADS)
+        }
+        threads => threads,
+    })
 }
 
 fn define_for_serverless() {

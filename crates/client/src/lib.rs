@@ -71,8 +71,8 @@ mod volumes;
 
 pub use admin::NodeAdmin;
 pub use appender::{
-    AppendLimits, Appender, Durability, LaneState, LatencyStats, NoWalSource, SegmentStats, WalBatch,
-    WalSource, WalSourceError,
+    AppendLimits, Appender, Durability, LaneState, LatencyStats, NoWalSource, SegmentStats, Senders,
+    WalBatch, WalSource, WalSourceError,
 };
 pub use archive_watch::ArchiveWatch;
 pub use clone::{

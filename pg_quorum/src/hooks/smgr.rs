@@ -344,6 +344,6 @@ pub fn release_holds_at_exit() {
 #[pg_guard]
 unsafe extern "C-unwind" fn release_holds(_code: c_int, _argument: pg_sys::Datum) {
     read_ahead::give_up();
-    shared::state().page_slots.give_back_all(std::process::id());
+    shared::PageSlots::give_back_all(std::process::id());
     release_at_exit(table());
 }

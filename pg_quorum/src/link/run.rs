@@ -21,7 +21,7 @@ use crate::os::thread::spawn_quiet_thread;
 use crate::pg::process::{postmaster_death, worker as process};
 use crate::pg::xlog::syncrep;
 use crate::pg::{report, server};
-use crate::shared::{self, LinkState, SharedState};
+use crate::shared::{self, LinkState, PageSlots, SharedState};
 
 /// Runs the link worker. Returns when its work is done; a panic makes the caller abort.
 ///
@@ -43,7 +43,16 @@ pub fn run() {
     let settings =
         LinkSettings::current().unwrap_or_else(|error| panic!("the files for TLS cannot be used: {error}"));
     let (epochs, current) = watch::channel(Arc::new(attachment));
-    start_page_thread(state, current, settings.transport.clone(), read_points.clone());
+    let served = Arc::default();
+    for slots in PageSlots::all() {
+        start_page_thread(
+            slots,
+            current.clone(),
+            settings.transport.clone(),
+            read_points.clone(),
+            Arc::clone(&served),
+        );
+    }
     start_removal_thread();
     if state.is_replica() {
         run_replica(state, epochs, settings);
@@ -174,14 +183,22 @@ fn refuse_to_ship(refusal: &WalError, detail: &str, hint: &str) -> ! {
 }
 
 fn start_page_thread(
-    state: &'static SharedState,
+    slots: &'static PageSlots,
     attachment: watch::Receiver<Arc<Attachment>>,
     transport: Transport,
     read_points: Arc<ReadPoints>,
+    served: Arc<pages::PagesServed>,
 ) {
     let body = move || {
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            pages::serve(state, attachment, &transport, &read_points)
+            pages::serve(
+                shared::state(),
+                slots,
+                attachment,
+                &transport,
+                &read_points,
+                &served,
+            )
         }));
         // Without this thread, every read of an absent page would wait forever.
         eprintln!("pg_quorum: the thread that reads pages has ended: {outcome:?}");

@@ -168,7 +168,7 @@ fn begin(wanted: &mut Wanted, counter: &AtomicU64) -> bool {
 #[cfg(feature = "pg18")]
 pub fn is_requested(fork: RelFork, block: u32) -> bool {
     AHEAD.with_borrow(|ahead| ahead.gathered.iter().any(|wanted| wanted.has(fork, block)))
-        || shared::state().page_slots.is_requested(fork, block)
+        || shared::PageSlots::is_requested(fork, block)
 }
 
 /// Whether this process has just requested blocks of the fork, or is about to.

@@ -53,7 +53,7 @@ impl Wanted {
     /// Adds a block that no read waits for, unless it is local or requested, or this request is full.
     pub(super) fn add_if_missing(&mut self, block: u32) {
         let (shared, fork) = (shared::state(), self.fork);
-        if self.is_full() || shared.page_slots.is_requested(fork, block) {
+        if self.is_full() || shared::PageSlots::is_requested(fork, block) {
             return;
         }
         if !shared.is_replica() {

@@ -105,7 +105,7 @@ impl Warming {
     /// Requests or skips some blocks. Returns false if it can do neither.
     fn request_more(&mut self) -> bool {
         let shared = shared::state();
-        let most = match shared.page_slots.tickets() > self.in_flight.len() {
+        let most = match shared::PageSlots::tickets() > self.in_flight.len() {
             true => REQUESTS_BESIDE_QUERIES,
             false => REQUESTS_ALONE,
         };

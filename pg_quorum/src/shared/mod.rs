@@ -102,7 +102,6 @@ pub struct SharedState {
     quorum_silent: AtomicBool,
     quorum_silent_since: AtomicU32,
     worker_sleep: AtomicU32,
-    page_thread_sleeps: AtomicBool,
     stopping: AtomicBool,
     last_records_promised: AtomicBool,
     wal_writes: AtomicU64,
@@ -141,7 +140,6 @@ pub struct SharedState {
     /// The link worker's process ID, or zero before it has started.
     pub link_pid: AtomicU32,
     pub succession: SharedSuccession,
-    pub page_slots: PageSlots,
 }
 
 /// Returns the block in shared memory.
@@ -458,21 +456,6 @@ impl SharedState {
         {
             event.signal();
         }
-    }
-
-    /// Called after a request was put into a page slot. Makes a system call only if the page thread has not been woken
-    /// yet.
-    pub(crate) fn wake_page_thread(&self) {
-        if self.page_thread_sleeps.swap(false, Ordering::SeqCst)
-            && let Some(event) = page_wakeup()
-        {
-            event.signal();
-        }
-    }
-
-    /// Notes that the page thread is about to look at the slots and then sleep, so that the next request wakes it.
-    pub fn set_page_thread_sleeps(&self) {
-        self.page_thread_sleeps.store(true, Ordering::SeqCst);
     }
 
     /// Returns how often [`Self::wake_for_write`] has been called.

@@ -1,6 +1,6 @@
 //! Page requests from backends to the link worker.
 //!
-//! There is a fixed pool of slots in shared memory. Each slot holds one request: for up to 32 blocks of one fork, or
+//! Each of its page threads has a fixed pool of slots in shared memory, and a backend uses one of these pools. Each slot holds one request: for up to 32 blocks of one fork, or
 //! for the information which blocks of a chunk the log has not changed.
 //!
 //! ```text
@@ -21,13 +21,15 @@
 //! A request that nobody waits for yet can be *offered*. It then goes to the first process that needs one of its blocks, so that the
 //! workers of a parallel scan do not each fetch what is ahead of all of them.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use smallvec::SmallVec;
 use types::{BLOCK_SIZE, ForkNumber, Lsn, RelFileNode, RelFork};
 
+use super::shmem::page_pools;
 use super::text::SharedText;
-use super::{INTERRUPT_POLL, SharedState, state};
+use super::{INTERRUPT_POLL, SharedState, page_wakeup, state};
+use crate::os::eventfd::EventFd;
 use crate::os::futex;
 use crate::pg::process::postmaster_death;
 use crate::pg::storage::page::Page;
@@ -35,7 +37,7 @@ use crate::pg::storage::page::Page;
 /// How many blocks one request may have: 256 KiB.
 pub const MAX_BLOCKS_PER_REQUEST: usize = 32;
 
-/// How many requests may be in flight over all backends. More requests wait for a free slot.
+/// How many requests may be in flight over all backends of a pool. More requests wait for a free slot.
 const SLOTS: usize = 64;
 
 /// How many slots to keep for requests that a backend already waits for.
@@ -57,9 +59,10 @@ const DONE: u32 = 4;
 const FAILED: u32 = 5;
 const ABANDONED: u32 = 6;
 
-/// The pool of slots.
+/// The pool of one page thread.
 #[derive(Debug)]
 pub struct PageSlots {
+    thread_sleeps: AtomicBool,
     /// Counts slots that became free. Backends that found none sleep on it.
     freed: AtomicU32,
     waiting_for_slot: AtomicU32,
@@ -170,6 +173,7 @@ pub enum FetchError {
 /// A request that has begun, in a slot that belongs to the caller. Dropping the ticket gives the request up.
 #[derive(Debug)]
 pub struct Ticket {
+    pool: &'static PageSlots,
     slot: &'static PageSlot,
     number: u64,
 }
@@ -204,7 +208,7 @@ impl Ticket {
         if shared.link_gone() {
             return Err(FetchError::LinkGone);
         }
-        Ok(shared.page_slots.claim(shared, interrupted)?.send(wanted))
+        Ok(PageSlots::own().claim(shared, interrupted)?.send(wanted))
     }
 
     /// Asks which of the 128 blocks from `first_block` on have not been changed by a record that ends above `since`, in
@@ -225,8 +229,8 @@ impl Ticket {
         if shared.link_gone() {
             return Err(FetchError::LinkGone);
         }
-        let ticket = shared.page_slots.claim(shared, interrupted)?;
-        ticket.slot.send(fork, &[first_block], lsn, since);
+        let ticket = PageSlots::own().claim(shared, interrupted)?;
+        ticket.request(fork, &[first_block], lsn, since);
         ticket.slot.wait(shared, interrupted)?;
         Ok(ticket.slot.pages[0].load_bits())
     }
@@ -238,7 +242,7 @@ impl Ticket {
         if shared.link_gone() || shared.fenced() {
             return None;
         }
-        Some(shared.page_slots.claim_ahead(in_flight)?.send(wanted))
+        Some(PageSlots::own().claim_ahead(in_flight)?.send(wanted))
     }
 
     fn send(self, wanted: &Wanted) -> Ticket {
@@ -246,13 +250,20 @@ impl Ticket {
         for (to, from) in self.slot.seen.iter().flatten().zip(wanted.seen.iter().flatten()) {
             to.store(*from, Ordering::Relaxed);
         }
-        self.slot.send(
+        self.request(
             wanted.fork,
             &wanted.blocks,
             wanted.not_modified_since,
             Lsn::INVALID,
         );
         self
+    }
+
+    /// Fills the slot and wakes its thread.
+    fn request(&self, fork: RelFork, blocks: &[u32], not_modified_since: Lsn, unchanged_since: Lsn) {
+        self.slot.fill(fork, blocks, not_modified_since, unchanged_since);
+        self.slot.state.store(REQUESTED, Ordering::SeqCst);
+        self.pool.wake_thread();
     }
 
     /// Lets any process take the request, including this one.
@@ -264,12 +275,12 @@ impl Ticket {
 
     /// Takes an offered request that brings `block`.
     pub fn take_offered(fork: RelFork, block: u32) -> Option<(Ticket, Wanted)> {
-        state().page_slots.slots.iter().find_map(|slot| {
+        all_slots().find_map(|(pool, slot)| {
             let offer = slot.owner.load(Ordering::SeqCst);
             let number = (offer & OFFERED != 0 && slot.has(fork, block)).then(next_ticket_number)?;
             // If the offer is still the same, so is the request that was just read.
             slot.hand_over(offer, number)
-                .then(|| (Ticket { slot, number }, slot.wanted(fork)))
+                .then(|| (Ticket { pool, slot, number }, slot.wanted(fork)))
         })
     }
 
@@ -288,11 +299,46 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        state().page_slots.give_back(self.slot, self.number);
+        self.pool.give_back(self.slot, self.number);
     }
 }
 
+fn all_slots() -> impl Iterator<Item = (&'static PageSlots, &'static PageSlot)> {
+    page_pools()
+        .iter()
+        .flat_map(|pool| pool.slots.iter().map(move |slot| (pool, slot)))
+}
+
 impl PageSlots {
+    /// Returns the pools, one for each page thread.
+    pub fn all() -> &'static [PageSlots] {
+        page_pools()
+    }
+
+    fn own() -> &'static PageSlots {
+        let pools = page_pools();
+        &pools[std::process::id() as usize % pools.len()]
+    }
+
+    /// Returns the eventfd that signals a request in this pool.
+    pub fn wakeup(&self) -> Option<&'static EventFd> {
+        page_wakeup(page_pools().element_offset(self)?)
+    }
+
+    /// Makes a system call only if the thread has not been woken yet.
+    fn wake_thread(&self) {
+        if self.thread_sleeps.swap(false, Ordering::SeqCst)
+            && let Some(event) = self.wakeup()
+        {
+            event.signal();
+        }
+    }
+
+    /// Notes that the thread is about to look at the slots and then sleep, so that the next request wakes it.
+    pub fn set_thread_sleeps(&self) {
+        self.thread_sleeps.store(true, Ordering::SeqCst);
+    }
+
     fn claim(
         &'static self,
         shared: &SharedState,
@@ -302,7 +348,7 @@ impl PageSlots {
         loop {
             let freed = self.freed.load(Ordering::SeqCst);
             let mut slots = self.slots[first..].iter().chain(&self.slots[..first]);
-            if let Some(ticket) = slots.find_map(PageSlot::claim) {
+            if let Some(ticket) = slots.find_map(|slot| slot.claim(self)) {
                 return Ok(ticket);
             }
             leave_if_asked(shared, interrupted)?;
@@ -321,29 +367,27 @@ impl PageSlots {
         if in_flight >= free.div_ceil(AHEAD_SHARE) {
             return None;
         }
-        slots.iter().find_map(PageSlot::claim)
+        slots.iter().find_map(|slot| slot.claim(self))
     }
 
     /// Whether any process has a request for this block. This is a hint: the slots may change while they are read.
-    pub fn is_requested(&self, fork: RelFork, block: u32) -> bool {
-        let mut slots = self.slots.iter();
-        slots.any(|slot| slot.owner.load(Ordering::Relaxed) != 0 && slot.has(fork, block))
+    pub fn is_requested(fork: RelFork, block: u32) -> bool {
+        all_slots().any(|(_, slot)| slot.owner.load(Ordering::Relaxed) != 0 && slot.has(fork, block))
     }
 
     /// Returns how many slots have a ticket.
-    pub fn tickets(&self) -> usize {
-        let slots = self.slots.iter();
-        slots
-            .filter(|slot| slot.owner.load(Ordering::Relaxed) != 0)
+    pub fn tickets() -> usize {
+        all_slots()
+            .filter(|(_, slot)| slot.owner.load(Ordering::Relaxed) != 0)
             .count()
     }
 
     /// Returns the slots of a process that is about to end, because a FATAL error drops no tickets.
-    pub fn give_back_all(&self, process: u32) {
-        for slot in &self.slots {
+    pub fn give_back_all(process: u32) {
+        for (pool, slot) in all_slots() {
             let ticket = slot.owner.load(Ordering::SeqCst);
             if ticket as u32 == process {
-                self.give_back(slot, ticket);
+                pool.give_back(slot, ticket);
             }
         }
     }
@@ -417,10 +461,14 @@ impl PageSlot {
             .is_ok()
     }
 
-    fn claim(&'static self) -> Option<Ticket> {
+    fn claim(&'static self, pool: &'static PageSlots) -> Option<Ticket> {
         let number = self.advance(FREE, FILLING).then(next_ticket_number)?;
         self.owner.store(number, Ordering::SeqCst);
-        Some(Ticket { slot: self, number })
+        Some(Ticket {
+            pool,
+            slot: self,
+            number,
+        })
     }
 
     fn hand_over(&self, from: u64, to: u64) -> bool {
@@ -494,13 +542,6 @@ impl PageSlot {
             wanted,
             not_modified_since: Lsn(self.not_modified_since.load(Ordering::Relaxed)),
         })
-    }
-
-    /// Fills a claimed slot and wakes the worker.
-    fn send(&self, fork: RelFork, blocks: &[u32], not_modified_since: Lsn, unchanged_since: Lsn) {
-        self.fill(fork, blocks, not_modified_since, unchanged_since);
-        self.state.store(REQUESTED, Ordering::SeqCst);
-        state().wake_page_thread();
     }
 
     /// Waits until the request is answered or the caller must leave.

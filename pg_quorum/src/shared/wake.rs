@@ -1,12 +1,13 @@
-//! Eventfds, created in the postmaster and inherited by every process. Two wake the link worker. The third carries its order
+//! Eventfds, created in the postmaster and inherited by every process. Most wake the link worker's threads. One carries its order
 //! across a crash restart, which shared memory does not survive.
 
 use std::sync::OnceLock;
 
 use crate::os::eventfd::EventFd;
+use crate::settings::{MAX_PAGE_THREADS, page_threads};
 
 static WAL: OnceLock<EventFd> = OnceLock::new();
-static PAGES: OnceLock<EventFd> = OnceLock::new();
+static PAGES: [OnceLock<EventFd>; MAX_PAGE_THREADS] = [const { OnceLock::new() }; MAX_PAGE_THREADS];
 static TAKEOVER: OnceLock<EventFd> = OnceLock::new();
 
 /// Creates the eventfds, once in the postmaster's life. A crash restart keeps them.
@@ -14,7 +15,7 @@ static TAKEOVER: OnceLock<EventFd> = OnceLock::new();
 /// # Errors
 /// There are no descriptors left.
 pub fn create_wakeups() -> std::io::Result<()> {
-    for cell in [&WAL, &PAGES, &TAKEOVER] {
+    for cell in [&WAL, &TAKEOVER].into_iter().chain(&PAGES[..page_threads()]) {
         if cell.get().is_none() {
             let _ = cell.set(EventFd::new()?);
         }
@@ -27,9 +28,9 @@ pub fn wal_wakeup() -> Option<&'static EventFd> {
     WAL.get()
 }
 
-/// Returns the eventfd that signals a request in a page slot.
-pub fn page_wakeup() -> Option<&'static EventFd> {
-    PAGES.get()
+/// Returns the eventfd that signals a request for a page thread.
+pub fn page_wakeup(thread: usize) -> Option<&'static EventFd> {
+    PAGES[thread].get()
 }
 
 /// Orders the next attach to take the volume, unless its owner is alive.

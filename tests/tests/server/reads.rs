@@ -350,3 +350,42 @@ fn storage_is_not_asked_ahead_for_what_only_this_server_has() {
     assert_eq!(value, "400 3992800");
     assert!(prefetched > 100, "{prefetched} pages of a logged table");
 }
+
+#[test]
+fn sessions_and_parallel_workers_read_through_several_page_threads() {
+    let cluster = cluster("reads-threads");
+    cluster.server.stop(deployment::ShutdownMode::Fast).unwrap();
+    let settings = Settings::default().with("pg_quorum.page_threads", 3);
+    cluster.server.configure(&settings).unwrap();
+    cluster.start_server();
+    let mut client = cluster.connect();
+    let link = cluster.link_worker();
+    let threads = std::fs::read_dir(format!("/proc/{link}/task")).unwrap().flatten();
+    let names = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("comm")));
+    assert_eq!(names.filter(|name| name == "pages\n").count(), 3);
+
+    for _ in 0..3 {
+        evict(&mut client);
+        std::thread::scope(|scope| {
+            for mut session in [(); 6].map(|()| cluster.connect()) {
+                scope.spawn(move || {
+                    sql::execute(
+                        &mut session,
+                        "SET parallel_setup_cost = 0; SET min_parallel_table_scan_size = 0",
+                    );
+                    assert_eq!(sql::value(&mut session, WHOLE), WHOLE_IS);
+                });
+            }
+        });
+    }
+    wait_for(
+        "the pages of all threads are counted",
+        Duration::from_secs(30),
+        || {
+            sql::value(
+                &mut client,
+                "SELECT sum(pages_served) >= 3 * 1400 FROM quorum.segments",
+            ) == "t"
+        },
+    );
+}

@@ -101,13 +101,18 @@ impl Shared {
             link.task.get_or_init(|| {
                 let session = Session::new(self.clone(), link.clone());
                 let proposing = propose(self.clone(), link.clone());
-                tokio::spawn(async {
-                    // A task of its own, so that replies do not poll it. It ends with this one.
-                    let mut beside = tokio::task::JoinSet::new();
-                    beside.spawn(proposing);
-                    session.run().await;
-                })
-                .abort_handle()
+                let runtime = match self.members.borrow().quorum.contains(link.segment()) {
+                    true => tokio::runtime::Handle::current(),
+                    false => (self.senders)(),
+                };
+                runtime
+                    .spawn(async {
+                        // A task of its own, so that replies do not poll it. It ends with this one.
+                        let mut beside = tokio::task::JoinSet::new();
+                        beside.spawn(proposing);
+                        session.run().await;
+                    })
+                    .abort_handle()
             });
         }
         Ok(())

@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 use quorum::follow::{BoundReport, LossBound, LossGate};
 use quorum::quota::QuotaReport;
 use quorum::watermark::{SegmentReport, Watermarks};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use types::{Epoch, Lsn, SegmentId, ShareCount};
@@ -104,6 +105,10 @@ pub struct Durability {
     pub fenced: Option<Arc<Fenced>>,
 }
 
+/// Chooses the runtime for the stream to a page member.
+#[doc(hidden)]
+pub type Senders = Arc<dyn Fn() -> Handle + Send + Sync>;
+
 /// The streams to the members. Dropping the appender ends them.
 pub struct Appender {
     pub(crate) shared: Arc<Shared>,
@@ -132,6 +137,7 @@ pub(crate) struct Shared {
     /// Set once the writer is about to stop.
     is_leaving: AtomicBool,
     source: Arc<dyn WalSource>,
+    senders: Senders,
 }
 
 impl Appender {
@@ -148,8 +154,25 @@ impl Appender {
         limits: AppendLimits,
         transport: Transport,
     ) -> Result<Appender, ConfigError> {
+        let senders = Arc::new(Handle::current);
+        Appender::start_with_senders(senders, attachment, appended_to, source, limits, transport)
+    }
+
+    /// Like [`Appender::start`], with the streams to page members on other runtimes.
+    ///
+    /// # Errors
+    /// If a member's address is invalid.
+    #[doc(hidden)]
+    pub fn start_with_senders(
+        senders: Senders,
+        attachment: Attachment,
+        appended_to: Lsn,
+        source: Arc<dyn WalSource>,
+        limits: AppendLimits,
+        transport: Transport,
+    ) -> Result<Appender, ConfigError> {
         let gate = Arc::new(Mutex::new(LossGate::new(appended_to)));
-        Appender::start_with(gate, attachment, appended_to, source, limits, transport)
+        Appender::start_with(gate, senders, attachment, appended_to, source, limits, transport)
     }
 
     /// Starts the appender that continues this one's log under a renewed epoch. It keeps the state of the bound on loss.
@@ -160,6 +183,7 @@ impl Appender {
         let shared = &self.shared;
         Appender::start_with(
             shared.gate.clone(),
+            shared.senders.clone(),
             attachment,
             self.appended_to(),
             shared.source.clone(),
@@ -170,6 +194,7 @@ impl Appender {
 
     fn start_with(
         gate: Arc<Mutex<LossGate>>,
+        senders: Senders,
         attachment: Attachment,
         appended_to: Lsn,
         source: Arc<dyn WalSource>,
@@ -191,6 +216,7 @@ impl Appender {
             pgmrpl: AtomicU64::new(0),
             is_leaving: AtomicBool::new(false),
             source,
+            senders,
             limits,
             transport,
             configured: watch::Sender::default(),

@@ -1,6 +1,6 @@
 //! The parameters that describe a server's machine or role, and so never go to the volume.
 
-const NAMES: [&str; 30] = [
+const NAMES: [&str; 31] = [
     "cluster_name",
     "dynamic_shared_memory_type",
     "event_source",
@@ -24,6 +24,7 @@ const NAMES: [&str; 30] = [
     "pg_quorum.ignored_roles",
     "pg_quorum.min_free_space",
     "pg_quorum.nodes",
+    "pg_quorum.page_threads",
     "pg_quorum.volume",
     "pg_quorum.volume_settings",
     "port",

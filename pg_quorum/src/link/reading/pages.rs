@@ -1,8 +1,10 @@
-//! The link worker's second thread: page requests from shared memory to the nodes and back.
+//! The link worker's page threads: page requests from shared memory to the nodes and back.
 //!
-//! It has its own runtime, receives no signals, and calls no PostgreSQL functions.
+//! Each has its own slots, streams and runtime, receives no signals, and calls no PostgreSQL functions.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
 use client::{Attachment, PageContent, PageError, PageReader, Transport, UnchangedRequest};
@@ -13,7 +15,7 @@ use types::{BLOCK_SIZE, Lsn, RelFork};
 use super::epoch_check::EpochCheck;
 use super::read_point::ReadPoints;
 use crate::os::eventfd::{self, EventFd};
-use crate::shared::{self, Asked, SharedState, SlotRequest};
+use crate::shared::{Asked, PageSlots, SharedState, SlotRequest};
 
 /// How long to ask segments, one after the other, before the backend gets an error. Sessions that wait can be canceled
 /// at any time.
@@ -31,17 +33,34 @@ const OTHERS_RUN: Duration = Duration::from_micros(100);
 /// How often to publish the status, and to look at the slots in case a wake-up was lost.
 const TICK: Duration = Duration::from_millis(500);
 
-/// Serves page requests until the process ends.
+/// How many pages each member has served to each thread.
+#[derive(Default)]
+pub struct PagesServed(Mutex<HashMap<ThreadId, Vec<u64>>>);
+
+impl PagesServed {
+    fn publish(&self, state: &SharedState, own: Vec<u64>) {
+        let (mut threads, members) = (self.0.lock().expect("holders only count"), 0..own.len());
+        threads.insert(std::thread::current().id(), own);
+        let of_member = |member: usize| threads.values().filter_map(|pages| pages.get(member)).sum();
+        state.segments.publish_pages_served(members.map(of_member));
+    }
+}
+
+/// Serves the requests of one pool until the process ends.
 ///
 /// # Errors
 /// A problem with descriptors or addresses.
 pub fn serve(
     state: &'static SharedState,
+    slots: &'static PageSlots,
     attachment: watch::Receiver<Arc<Attachment>>,
     transport: &Transport,
     read_points: &Arc<ReadPoints>,
+    served: &PagesServed,
 ) -> anyhow::Result<()> {
-    let wakeup = shared::page_wakeup().ok_or_else(|| anyhow::anyhow!("no wake-up was made"))?;
+    let wakeup = slots
+        .wakeup()
+        .ok_or_else(|| anyhow::anyhow!("no wake-up was made"))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -50,11 +69,12 @@ pub fn serve(
         let epoch = Arc::new(EpochCheck::new(attachment.clone(), transport.clone()));
         let mut reader = Arc::new(PageReader::following(attachment.clone(), transport)?);
         let begin_requests = |reader: &Arc<PageReader>| {
-            let requests = state.page_slots.take_requests();
+            let requests = slots.take_requests();
             let has_begun = !requests.is_empty();
             for request in requests {
                 tokio::spawn(answer(
                     state,
+                    slots,
                     reader.clone(),
                     epoch.clone(),
                     read_points.clone(),
@@ -81,9 +101,7 @@ pub fn serve(
                     reader = Arc::new(renewed);
                 }
                 let stats = reader.stats();
-                state
-                    .segments
-                    .publish_pages_served(stats.iter().map(|segment| segment.pages));
+                served.publish(state, stats.iter().map(|segment| segment.pages).collect());
             }
             if Instant::now() < awake_until {
                 // Others get the core if they need it, and the runtime looks at its sockets.
@@ -96,7 +114,7 @@ pub fn serve(
                 continue;
             }
             // This comes before the last look, so that any later request wakes the thread.
-            state.set_page_thread_sleeps();
+            slots.set_thread_sleeps();
             if !begin_requests(&reader) {
                 wait(&wakeup).await?;
             }
@@ -120,6 +138,7 @@ async fn wait(wakeup: &AsyncFd<&'static EventFd>) -> anyhow::Result<()> {
 
 async fn answer(
     state: &'static SharedState,
+    slots: &PageSlots,
     reader: Arc<PageReader>,
     epoch: Arc<EpochCheck>,
     read_points: Arc<ReadPoints>,
@@ -134,20 +153,20 @@ async fn answer(
     let answered = match wanted {
         Asked::Pages(blocks) if state.is_replica() => {
             let pages = read_on_replica(state, &reader, &epoch, fork, &blocks, not_modified_since).await;
-            pages.map(|pages| state.page_slots.complete(slot, pages.iter().map(bytes)))
+            pages.map(|pages| slots.complete(slot, pages.iter().map(bytes)))
         }
         Asked::Pages(blocks) => {
             let read_point = read_points.begin(|| state.vdl().max(not_modified_since));
             let pages = read(&reader, read_point.lsn(), fork, &blocks, not_modified_since).await;
-            pages.map(|pages| state.page_slots.complete(slot, pages.iter().map(bytes)))
+            pages.map(|pages| slots.complete(slot, pages.iter().map(bytes)))
         }
         Asked::Unchanged { first_block, since } => {
             let unchanged = unchanged(&reader, fork, first_block, since, not_modified_since).await;
-            unchanged.map(|unchanged| state.page_slots.complete_unchanged(slot, unchanged))
+            unchanged.map(|unchanged| slots.complete_unchanged(slot, unchanged))
         }
     };
     if let Err(error) = answered {
-        state.page_slots.fail(slot, &error.to_string());
+        slots.fail(slot, &error.to_string());
     }
 }
 

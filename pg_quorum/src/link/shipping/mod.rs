@@ -2,4 +2,5 @@
 
 pub mod local_wal;
 mod renewal;
+mod senders;
 pub mod worker;

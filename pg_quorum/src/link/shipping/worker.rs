@@ -143,7 +143,8 @@ impl Worker {
         let lost_writes = LostWrites::watch(layout.clone())?;
         let wal = LocalWal::new(layout, attachment.facts);
         let start = attachment.vdl;
-        let appender = Appender::start(
+        let appender = Appender::start_with_senders(
+            super::senders::senders(crate::settings::page_threads()),
             Attachment::clone(&attachment),
             start,
             Arc::new(wal.clone()),
