@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 use types::{Lsn, SegmentId, VolumeId};
 use uuid::Uuid;
 
+use crate::loans::{LENDERS, may_remain};
 use crate::resume::order_name;
 use crate::volume::claim_name;
-use crate::{Archive, ArchiveError, Result, blocking};
+use crate::{Archive, ArchiveError, Result};
 
 const VOTE_PREFIX: &str = "expired.";
 /// How many objects to delete at a time.
@@ -28,12 +29,12 @@ pub struct DeletedMember {
 }
 
 impl Archive {
-    /// Deletes all objects of a volume that no node archives any longer.
+    /// Deletes all objects of a volume that no node archives any longer, except the files that other volumes have borrowed.
     ///
     /// # Errors
     /// The store fails.
     pub async fn delete_volume(&self, volume: VolumeId) -> Result<()> {
-        // No snapshot outlasts its files, and a repeated call finds name and votes.
+        // No snapshot outlasts its files, and a repeated call finds lenders, name and votes.
         let stage = |name: &str| match name {
             _ if name.contains("/snapshots/") => 0,
             _ if name == claim_name(volume) => 2,
@@ -42,13 +43,35 @@ impl Archive {
         };
         self.request().delete(&order_name(volume)).await?;
         for current in 0..=3 {
-            let mut objects = self.request().list(&volume.to_string()).await?;
-            objects.retain(|(name, _)| stage(name) <= current);
-            for batch in objects.chunks(DELETIONS_IN_FLIGHT) {
-                try_join_all(batch.iter().map(|(name, _)| self.request().delete(name))).await?;
+            let objects = self.request().list(&volume.to_string()).await?;
+            let mut names = Vec::from_iter(objects.into_iter().map(|(name, _)| name));
+            if current == 1 {
+                self.release_files(volume, &names).await?;
             }
+            names.retain(|name| stage(name) <= current && !may_remain(name));
+            self.delete_all(&names).await?;
         }
-        blocking(|| self.objects.remove_folder(&volume.to_string()))
+        // A borrower that has ended its loan meanwhile has taken the volume for alive.
+        self.settle_with(volume).await
+    }
+
+    /// Gives up the borrowed and the own files of a volume without snapshots. `names` are the full names of its objects.
+    async fn release_files(&self, volume: VolumeId, names: &[String]) -> Result<()> {
+        let prefix = format!("{volume}/{LENDERS}");
+        for lender in names
+            .iter()
+            .filter_map(|name| name.strip_prefix(&prefix)?.parse().ok())
+        {
+            self.settle_with(VolumeId(lender)).await?;
+        }
+        self.delete_unlent_files(volume).await
+    }
+
+    pub(crate) async fn delete_all(&self, names: &[String]) -> Result<()> {
+        for batch in names.chunks(DELETIONS_IN_FLIGHT) {
+            try_join_all(batch.iter().map(|name| self.request().delete(name))).await?;
+        }
+        Ok(())
     }
 
     /// Votes to delete the archive, and deletes it if a quorum has voted. Returns whether it did. One node cannot tell a deleted

@@ -15,6 +15,13 @@ pub struct Inventory {
     pub(crate) objects: BTreeMap<String, Object>,
     /// The objects with WAL, by start and end. They may overlap, and are the same where they do.
     pub(crate) wal: BTreeMap<(Lsn, Lsn), Object>,
+    /// The files of the volume's lenders, by their full names.
+    pub(crate) lent: BTreeMap<String, Object>,
+}
+
+/// Returns the snapshot whose manifest an object is.
+pub(crate) fn manifest_name(name: &str, suffix: &str) -> Option<SnapshotName> {
+    SnapshotName::parse(name.strip_prefix("snapshots/")?.strip_suffix(suffix)?)
 }
 
 /// Returns the name of the object with a range of WAL, which is inside one WAL segment.
@@ -52,6 +59,7 @@ impl Inventory {
             facts,
             objects: BTreeMap::new(),
             wal: BTreeMap::new(),
+            lent: BTreeMap::new(),
         }
     }
 
@@ -73,7 +81,7 @@ impl Inventory {
             .below("snapshots/")
             .filter(|(_, object)| object.bytes != CANCELED.len() as u64);
         let mut names: Vec<_> = names
-            .filter_map(|(name, _)| SnapshotName::parse(name.split_once('/')?.1.strip_suffix(suffix)?))
+            .filter_map(|(name, _)| manifest_name(name, suffix))
             .filter(|name| *name != SnapshotName::FENCE)
             .collect();
         names.sort_unstable();
@@ -85,7 +93,7 @@ impl Inventory {
         self.manifests(".json")
     }
 
-    /// Returns the snapshots whose upload has begun, including the complete ones.
+    /// Returns the snapshots whose upload has begun, including the complete ones and the loans.
     pub(crate) fn begun(&self) -> Vec<SnapshotName> {
         self.manifests(".open")
     }

@@ -8,6 +8,8 @@
 //!         /snapshots/<applied>.<log_from>.<uuid>.open   the manifest, written before the files
 //!         /snapshots/<applied>.<log_from>.<uuid>.json   the same, written after them
 //!         /files/<k>-<n>/…, /snapshots/<k>-<n>/…        the same for share k/n; earlier releases ignore these names
+//!         /snapshots/FFFFFFFFFFFFFFFF.<n>.<volume>.open a loan: the files here that a snapshot of that volume names
+//!         /lenders/<volume>                             a volume in whose folder a snapshot may have files
 //!         /values/<name>.<epoch>.<number>               the newest configuration and statistics
 //!         /verified.<uuid>                              left by a verification that found nothing wrong
 //!         /expired.<lsn>.<segment>                      a former member's vote to delete all of this
@@ -22,6 +24,7 @@ mod envelope;
 mod error;
 mod inventory;
 mod listing;
+mod loans;
 mod location;
 mod manifest;
 mod objects;

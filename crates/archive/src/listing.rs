@@ -2,6 +2,7 @@
 
 use types::{VolumeId, VolumeName};
 
+use crate::loans::are_remains;
 use crate::{Archive, Result, Timestamp};
 
 /// One volume's archive. Times are the store's.
@@ -66,7 +67,8 @@ impl Archive {
                     return Ok(None);
                 }
                 listed.bytes = objects.iter().map(|(_, object)| object.bytes).sum();
-                listed.problem = Some(error.to_string());
+                let is_deleted = are_remains(objects.iter().map(|(name, _)| name));
+                listed.problem = (!is_deleted).then(|| error.to_string());
             }
         }
         Ok(Some(listed))

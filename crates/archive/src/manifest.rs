@@ -1,5 +1,6 @@
 //! The name and the description of an archived snapshot.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::path::{Component, Path};
 
@@ -8,7 +9,7 @@ use types::{Lsn, Share};
 use uuid::Uuid;
 
 use crate::shares::{folder, split_folder};
-use crate::{ArchiveError, Identity, Inventory, Result, Timestamp, VolumeArchive, envelope};
+use crate::{Archive, ArchiveError, Identity, Inventory, Result, Timestamp, VolumeArchive, envelope};
 
 /// The size of a file's pieces. Each is one request, so a broken upload leaves nothing that a listing does not show.
 const PIECE_BYTES: u64 = 8 << 20;
@@ -92,7 +93,8 @@ pub struct ArchivedFile {
     /// Relative to the page store's directory.
     pub path: String,
     pub bytes: u64,
-    /// Identifies the file on its node. The path does not, because the engine uses a number again after a restart.
+    /// Identifies the content, or else the file on its node. The path does not, because the engine uses a number again after a restart.
+    /// `@<volume>` follows if the pieces are in that volume's folder.
     pub origin: String,
     pub object: Uuid,
 }
@@ -110,7 +112,27 @@ impl ArchivedFile {
     }
 }
 
+/// Returns the object of which a name in a volume's folder is a piece.
+pub(crate) fn piece_object(name: &str) -> Option<Uuid> {
+    let (_, piece) = split_folder(name.strip_prefix("files/")?)?;
+    piece.split('.').next()?.parse().ok()
+}
+
 impl Manifest {
+    /// Returns the index of each file that `other` has too, with its entry there.
+    pub(crate) fn in_common<'a>(
+        &self,
+        other: &'a Manifest,
+    ) -> impl Iterator<Item = (usize, &'a ArchivedFile)> {
+        let by_path: HashMap<_, _> = other.files.iter().map(|file| (&file.path, file)).collect();
+        self.files.iter().enumerate().filter_map(move |(index, file)| {
+            let same = *by_path.get(&file.path)?;
+            let is_same =
+                (same.content_and_lender().0, same.bytes) == (file.content_and_lender().0, file.bytes);
+            is_same.then_some((index, same))
+        })
+    }
+
     pub fn bytes(&self) -> u64 {
         self.files
             .iter()
@@ -119,24 +141,9 @@ impl Manifest {
     }
 }
 
-impl VolumeArchive {
-    /// Reads the manifest of a complete snapshot.
-    ///
-    /// # Errors
-    /// The store fails, or the manifest is missing or damaged.
-    pub async fn manifest(&self, snapshot: SnapshotName) -> Result<Manifest> {
-        self.read_manifest(&snapshot.complete()).await
-    }
-
-    pub(crate) fn stored_manifest(&self, manifest: &Manifest) -> std::io::Result<Vec<u8>> {
-        Ok(serde_json::to_vec(&StoredManifest {
-            identity: self.identity.clone(),
-            manifest: manifest.clone(),
-        })?)
-    }
-
+impl Archive {
     pub(crate) async fn read_manifest(&self, name: &str) -> Result<Manifest> {
-        let damaged = |problem: String| ArchiveError::damaged(&self.full_name(name), problem);
+        let damaged = |problem: String| ArchiveError::damaged(name, problem);
         let manifest: Manifest =
             serde_json::from_slice(&self.get(name).await?).map_err(|error| damaged(error.to_string()))?;
         for ArchivedFile { path, .. } in &manifest.files {
@@ -150,16 +157,48 @@ impl VolumeArchive {
         }
         Ok(manifest)
     }
+}
+
+impl VolumeArchive {
+    /// Reads the manifest of a complete snapshot.
+    ///
+    /// # Errors
+    /// The store fails, or the manifest is missing or damaged.
+    pub async fn manifest(&self, snapshot: SnapshotName) -> Result<Manifest> {
+        self.archive
+            .read_manifest(&self.full_name(&snapshot.complete()))
+            .await
+    }
+
+    pub(crate) fn stored_manifest(&self, manifest: &Manifest) -> std::io::Result<Vec<u8>> {
+        Ok(serde_json::to_vec(&StoredManifest {
+            identity: self.identity.clone(),
+            manifest: manifest.clone(),
+        })?)
+    }
+
+    /// Returns the full name and the size of each piece of a file.
+    pub(crate) fn pieces_of(
+        &self,
+        file: &ArchivedFile,
+        share: Share,
+    ) -> impl Iterator<Item = (String, u64)> + use<> {
+        let volume = file.lender().unwrap_or(self.identity.volume);
+        file.pieces(share)
+            .map(move |(name, bytes)| (format!("{volume}/{name}"), bytes))
+    }
 
     /// Checks that all pieces of a file are listed with their sizes.
     pub(crate) fn check_file(&self, inventory: &Inventory, share: Share, file: &ArchivedFile) -> Result<()> {
-        for (name, bytes) in file.pieces(share) {
-            let object = inventory
-                .objects
-                .get(&name)
-                .ok_or_else(|| ArchiveError::Missing(self.full_name(&name)))?;
+        let own = self.full_name("");
+        for (name, bytes) in self.pieces_of(file, share) {
+            let listed = match name.strip_prefix(&own) {
+                Some(name) => inventory.objects.get(name),
+                None => inventory.lent.get(&name),
+            };
+            let object = listed.ok_or_else(|| ArchiveError::Missing(name.clone()))?;
             if object.bytes != bytes + envelope::overhead_bytes(self.archive.key.as_ref()) {
-                return Err(ArchiveError::damaged(&self.full_name(&name), "its size is wrong"));
+                return Err(ArchiveError::damaged(&name, "its size is wrong"));
             }
         }
         Ok(())

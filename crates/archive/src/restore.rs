@@ -205,8 +205,8 @@ impl VolumeArchive {
         let unfinished = directory.with_extension("part");
         for file in wanted {
             let mut output = File::create(&unfinished)?;
-            let mut pieces = stream::iter(file.pieces(manifest.name.share))
-                .map(|(name, _)| async move { self.get(&name).await })
+            let mut pieces = stream::iter(self.pieces_of(file, manifest.name.share))
+                .map(|(name, _)| async move { self.archive.get(&name).await })
                 .buffered(PIECES_IN_FLIGHT);
             while let Some(piece) = pieces.next().await {
                 let piece = piece?;

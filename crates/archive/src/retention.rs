@@ -11,8 +11,8 @@ use types::{Lsn, Share};
 use uuid::Uuid;
 
 use crate::inventory::wal_name;
-use crate::manifest::CANCELED;
-use crate::shares::{are_covering, split_folder};
+use crate::manifest::{CANCELED, piece_object};
+use crate::shares::are_covering;
 use crate::{ArchiveError, Inventory, Result, SnapshotName, Timestamp, VolumeArchive, blocking};
 
 /// The retentions that can be configured.
@@ -74,6 +74,11 @@ impl VolumeArchive {
         }
         for snapshot in &removed {
             self.delete(&snapshot.begun()).await?;
+        }
+        let names = Vec::from_iter(inventory.below("snapshots/").map(|(name, _)| name.clone()));
+        removed.extend(self.archive.end_loans(self.identity.volume, &names).await?);
+        for lender in inventory.lenders() {
+            self.archive.settle_with(lender).await?;
         }
         // The first upload of a share may need any WAL, and may begin after the next listing.
         let has_all_shares = are_covering(complete.iter().copied(), Share::WHOLE);
@@ -151,8 +156,14 @@ impl VolumeArchive {
     async fn named_objects(&self, snapshots: &BTreeSet<SnapshotName>) -> Result<Option<BTreeSet<Uuid>>> {
         let mut named = BTreeSet::new();
         for snapshot in snapshots {
-            let manifest = match self.read_manifest(&snapshot.begun()).await {
-                Err(error) if !error.is_temporary() => self.manifest(*snapshot).await,
+            let manifest = match self
+                .archive
+                .read_manifest(&self.full_name(&snapshot.begun()))
+                .await
+            {
+                Err(error) if !error.is_temporary() && snapshot.borrower().is_none() => {
+                    self.manifest(*snapshot).await
+                }
                 manifest => manifest,
             };
             match manifest {
@@ -165,13 +176,9 @@ impl VolumeArchive {
 
     /// Returns files that are not named, WAL that is too old or inside another object, and earlier verifications.
     fn unneeded(&self, inventory: &Inventory, named: &BTreeSet<Uuid>, log_from: Lsn) -> Vec<String> {
-        let uuid = |name: &str| {
-            let (_, piece) = split_folder(name.strip_prefix("files/")?)?;
-            piece.split('.').next()?.parse::<Uuid>().ok()
-        };
         let files = inventory
             .below("files/")
-            .filter(|(name, _)| uuid(name).is_some_and(|object| !named.contains(&object)));
+            .filter(|(name, _)| piece_object(name).is_some_and(|object| !named.contains(&object)));
         let verified = inventory
             .below("verified.")
             .map(|(_, object)| object.written)

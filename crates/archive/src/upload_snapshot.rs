@@ -7,12 +7,13 @@
 //! One of the two sees the other's first step, whatever the clocks say. Either the deleter keeps the files that the upload
 //! takes over, or the uploader finds their snapshot gone, and gives up.
 
-use std::collections::HashMap;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use types::{SegmentId, Share};
+use futures::{StreamExt, stream};
+use types::{SegmentId, VolumeId};
 use uuid::Uuid;
 use wal::WalSplitter;
 
@@ -27,6 +28,9 @@ use crate::{
 const FENCE_TEXT: &str =
     "This volume has shares. Keep this object: it stops earlier releases from deleting WAL.";
 
+/// How many pieces of one snapshot to upload at a time.
+const PIECES_AT_ONCE: usize = 8;
+
 /// A snapshot on a node's disk. After a failure, its upload continues with the pieces that are missing.
 #[derive(Clone, Debug)]
 pub struct LocalSnapshot {
@@ -39,9 +43,9 @@ pub struct LocalSnapshot {
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     New,
-    /// The objects are chosen. Some are those of the snapshot `shares_with`.
+    /// The objects are chosen. Some are those of the snapshot `shares_with`, which may be another volume's.
     Planned {
-        shares_with: Option<SnapshotName>,
+        shares_with: Option<(VolumeId, SnapshotName)>,
         last_commit: Option<Timestamp>,
     },
 }
@@ -96,6 +100,19 @@ impl LocalSnapshot {
         })
     }
 
+    /// Names the files by their content, so that the copies of other members and volumes are not uploaded again. Files with the same
+    /// path, size and identity must be equal. Blocks.
+    ///
+    /// # Errors
+    /// `identity` fails.
+    #[doc(hidden)]
+    pub fn identify(&mut self, identity: impl Fn(&Path) -> io::Result<String>) -> io::Result<()> {
+        for file in &mut self.manifest.files {
+            file.origin = identity(&self.directory.join(&file.path))?;
+        }
+        Ok(())
+    }
+
     pub fn sent_pieces(&self) -> u64 {
         self.sent_pieces
     }
@@ -141,26 +158,30 @@ impl VolumeArchive {
         }
         self.create(&name.begun(), self.stored_manifest(manifest)?)
             .await?;
+        self.create_loans(manifest).await?;
         let mut inventory = self.inventory().await?;
         let snapshots = inventory.snapshots();
         if snapshots.contains(&name) {
             return Ok(Uploaded::Complete);
         }
+        let has_source = match shares_with {
+            None => true,
+            Some((volume, earlier)) if volume == self.identity.volume => snapshots.contains(&earlier),
+            Some((volume, source)) => self.archive.is_complete(volume, source).await?,
+        };
         // A deleter may be removing the WAL before the newer snapshots. It keeps all WAL for pages that have none.
         let newer = snapshots
             .iter()
             .copied()
             .filter(|other| other.applied > name.applied);
         if are_covering(newer, name.share)
-            || shares_with.is_some_and(|earlier| !snapshots.contains(&earlier))
+            || !has_source
             || !self.connect_wal(&mut inventory, name, wal).await?
         {
             return Ok(Uploaded::Obsolete);
         }
-        for file in &manifest.files {
-            self.upload_file(&inventory, directory, name.share, file, sent_pieces)
-                .await?;
-        }
+        self.upload_files(&inventory, directory, manifest, sent_pieces)
+            .await?;
         // Without a time from the server, the later of two clocks is safe if one of them is right.
         let begun = inventory
             .objects
@@ -189,8 +210,8 @@ impl VolumeArchive {
     }
 
     /// Takes over the objects of the files that are in one of the last snapshots of the same share, and returns that
-    /// snapshot. The very last ones may be another member's.
-    async fn share_files(&self, manifest: &mut Manifest) -> Result<Option<SnapshotName>> {
+    /// snapshot. The very last ones may be another member's. If there is none, a copy turns to its relatives.
+    async fn share_files(&self, manifest: &mut Manifest) -> Result<Option<(VolumeId, SnapshotName)>> {
         const CANDIDATES: usize = 3;
         let (inventory, share) = (self.inventory().await?, manifest.name.share);
         let newest_first = inventory.snapshots().into_iter().rev();
@@ -198,28 +219,41 @@ impl VolumeArchive {
             .filter(|earlier| earlier.share == share)
             .take(CANDIDATES)
         {
-            let files = match self.manifest(earlier).await {
-                Ok(earlier) => earlier.files,
-                Err(error) if error.is_temporary() => return Err(error),
-                Err(_) => continue,
-            };
-            let by_path: HashMap<&str, &ArchivedFile> =
-                files.iter().map(|file| (file.path.as_str(), file)).collect();
-            let mut is_shared = false;
-            for file in &mut manifest.files {
-                if let Some(old) = by_path.get(file.path.as_str())
-                    && (&old.origin, old.bytes) == (&file.origin, file.bytes)
-                    && self.check_file(&inventory, share, old).is_ok()
-                {
-                    file.object = old.object;
-                    is_shared = true;
+            match self.manifest(earlier).await {
+                Ok(source) if self.take_over(manifest, self, &inventory, &source) => {
+                    return Ok(Some((self.identity.volume, earlier)));
                 }
-            }
-            if is_shared {
-                return Ok(Some(earlier));
+                Err(error) if error.is_temporary() => return Err(error),
+                Ok(_) | Err(_) => {}
             }
         }
-        Ok(None)
+        match self.may_borrow() {
+            true => self.borrow_files(manifest).await,
+            false => Ok(None),
+        }
+    }
+
+    /// Makes `manifest` name the objects of the whole files that it has in common with a snapshot of `owner`, whose inventory
+    /// this is. Returns whether there are any.
+    pub(crate) fn take_over(
+        &self,
+        manifest: &mut Manifest,
+        owner: &VolumeArchive,
+        inventory: &Inventory,
+        source: &Manifest,
+    ) -> bool {
+        let is_whole = |file| owner.check_file(inventory, source.name.share, file).is_ok();
+        let common = Vec::from_iter(manifest.in_common(source).filter(|(_, file)| is_whole(file)));
+        for &(index, same) in &common {
+            let (content, lender) = same.content_and_lender();
+            let file = &mut manifest.files[index];
+            file.object = same.object;
+            file.origin = match lender.unwrap_or(owner.identity.volume) {
+                folder if folder == self.identity.volume => content.to_owned(),
+                folder => format!("{content}@{folder}"),
+            };
+        }
+        !common.is_empty()
     }
 
     /// Uploads the snapshot's own WAL, and fills the gaps after it. Returns false if the node no longer has that WAL.
@@ -240,26 +274,41 @@ impl VolumeArchive {
         Ok(true)
     }
 
-    async fn upload_file(
+    /// Uploads the pieces that the inventory lacks, several at a time.
+    async fn upload_files(
         &self,
         inventory: &Inventory,
         directory: &Path,
-        share: Share,
-        file: &ArchivedFile,
+        manifest: &Manifest,
         sent: &mut u64,
     ) -> Result<()> {
-        let mut offset = 0;
-        for (name, bytes) in file.pieces(share) {
-            if !inventory.objects.contains_key(&name) {
-                let _permit = self.archive.upload_permit(bytes).await;
-                let mut content = vec![0; bytes as usize + MAX_OVERHEAD_BYTES];
-                content.truncate(bytes as usize);
-                blocking(|| fs::File::open(directory.join(&file.path))?.read_exact_at(&mut content, offset))?;
-                self.create(&name, content).await?;
-                *sent += 1;
+        let mut missing = Vec::new();
+        for file in manifest.files.iter().filter(|file| file.lender().is_none()) {
+            let mut offset = 0;
+            for (name, bytes) in file.pieces(manifest.name.share) {
+                if !inventory.objects.contains_key(&name) {
+                    missing.push((name, directory.join(&file.path), offset..offset + bytes));
+                }
+                offset += bytes;
             }
-            offset += bytes;
         }
-        Ok(())
+        let uploads = stream::iter(missing).map(|(name, path, range)| self.upload_piece(name, path, range));
+        let (mut uploads, mut outcome) = (uploads.buffer_unordered(PIECES_AT_ONCE), Ok(()));
+        while outcome.is_ok()
+            && let Some(uploaded) = uploads.next().await
+        {
+            *sent += u64::from(uploaded.is_ok());
+            outcome = uploaded;
+        }
+        outcome
+    }
+
+    async fn upload_piece(&self, name: String, path: PathBuf, range: Range<u64>) -> Result<()> {
+        let bytes = range.end - range.start;
+        let _permit = self.archive.upload_permit(bytes).await;
+        let mut content = vec![0; bytes as usize + MAX_OVERHEAD_BYTES];
+        content.truncate(bytes as usize);
+        blocking(|| fs::File::open(path)?.read_exact_at(&mut content, range.start))?;
+        self.create(&name, content).await.map(drop)
     }
 }

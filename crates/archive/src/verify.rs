@@ -66,6 +66,7 @@ impl VolumeArchive {
         let oldest = snapshots.first().ok_or(ArchiveError::NoSnapshot)?;
         let total = inventory
             .below("files/")
+            .chain(&inventory.lent)
             .map(|(_, object)| object.bytes)
             .sum::<u64>()
             + end.bytes_since(oldest.log_from);
@@ -99,9 +100,9 @@ impl VolumeArchive {
                 .files
                 .iter()
                 .filter(|file| seen.insert(file.object))
-                .flat_map(|file| file.pieces(snapshot.share))
+                .flat_map(|file| self.pieces_of(file, snapshot.share))
             {
-                found.note(self.get(&name).await)?;
+                found.note(self.archive.get(&name).await)?;
                 found.file_bytes += bytes;
                 progress(found.file_bytes, total);
             }

@@ -11,14 +11,15 @@ use types::{Base, ClusterFacts, PgMajor, VolumeId, VolumeName, is_wal_segment_si
 use uuid::Uuid;
 
 use crate::inventory::wal_name;
+use crate::loans::are_remains;
 use crate::manifest::StoredManifest;
 use crate::store::{LARGE_BYTES, RealStore};
 use crate::{ArchiveError, ArchiveKey, Inventory, Location, Objects, Result, blocking, envelope};
 
 /// The version of the layout and of the envelopes.
 const FORMAT: u32 = 1;
-/// How many large objects to upload at a time, of all volumes together. Each is held in memory.
-const LARGE_UPLOADS: usize = 4;
+/// How many large objects to upload at a time, of all volumes together. Each is held in memory. One snapshot leaves two to the WAL.
+const LARGE_UPLOADS: usize = 10;
 
 /// A store with the archives of any number of volumes.
 #[derive(Clone, Debug)]
@@ -151,6 +152,19 @@ impl Archive {
         &*self.objects
     }
 
+    pub(crate) async fn create(&self, name: &str, content: Vec<u8>) -> Result<bool> {
+        let sealed = blocking(|| envelope::seal(self.key.as_ref(), name, content))?;
+        self.counters
+            .sent_bytes
+            .fetch_add(sealed.len() as u64, Ordering::Relaxed);
+        self.request().create(name, sealed).await
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Bytes> {
+        let stored = self.request().get(name).await?;
+        blocking(|| envelope::open(self.key.as_ref(), name, stored))
+    }
+
     pub(crate) async fn has(&self, name: &str) -> Result<bool> {
         match self.request().head(name).await {
             Err(ArchiveError::Missing(_)) => Ok(false),
@@ -203,11 +217,13 @@ impl Archive {
                 });
             }
         }
-        Err(if objects.is_empty() {
-            ArchiveError::NoVolume(volume)
-        } else {
-            lost
-        })
+        Err(
+            if objects.is_empty() || are_remains(objects.iter().map(|(name, _)| name)) {
+                ArchiveError::NoVolume(volume)
+            } else {
+                lost
+            },
+        )
     }
 
     fn open_by_claim(&self, claim: Claim) -> Result<VolumeArchive> {
@@ -290,6 +306,11 @@ impl Archive {
 }
 
 impl VolumeArchive {
+    #[doc(hidden)]
+    pub fn store(&self) -> &Archive {
+        &self.archive
+    }
+
     pub fn url(&self) -> &str {
         &self.archive.url
     }
@@ -324,6 +345,10 @@ impl VolumeArchive {
                 inventory.insert(name, object);
             }
         }
+        for lender in inventory.lenders() {
+            let files = self.archive.request().list(&format!("{lender}/files")).await?;
+            inventory.lent.extend(files);
+        }
         // A listing may miss an object that is created meanwhile, and still show a later one.
         if !inventory.gaps().is_empty() {
             let listed_end = inventory.end();
@@ -343,19 +368,11 @@ impl VolumeArchive {
     }
 
     pub(crate) async fn create(&self, name: &str, content: Vec<u8>) -> Result<bool> {
-        let name = self.full_name(name);
-        let sealed = blocking(|| envelope::seal(self.archive.key.as_ref(), &name, content))?;
-        self.archive
-            .counters
-            .sent_bytes
-            .fetch_add(sealed.len() as u64, Ordering::Relaxed);
-        self.archive.request().create(&name, sealed).await
+        self.archive.create(&self.full_name(name), content).await
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Bytes> {
-        let name = self.full_name(name);
-        let stored = self.archive.request().get(&name).await?;
-        blocking(|| envelope::open(self.archive.key.as_ref(), &name, stored))
+        self.archive.get(&self.full_name(name)).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {

@@ -6,6 +6,7 @@ mod deletion;
 mod failures;
 mod identity;
 mod interleavings;
+mod loans;
 mod shares;
 mod store;
 mod world;

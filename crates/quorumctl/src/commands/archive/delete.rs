@@ -49,13 +49,21 @@ pub async fn run(invocation: &Invocation<'_>, flags: &DeleteFlags) -> Result<boo
         .delete_volume(volume)
         .await
         .context("the archive may be partly deleted: repeat the command")?;
+    let kept = archive.describe(volume).await?.map_or(0, |remains| remains.bytes);
+    let deleted = listed.bytes.saturating_sub(kept);
     if invocation.json {
-        print_json(&json!({ "volume": volume, "bytes": listed.bytes }))?;
+        print_json(&json!({ "volume": volume, "bytes": deleted, "kept_bytes": kept }))?;
     } else {
         print_text(&format!(
             "Deleted the archive of volume {volume} ({}).\n",
-            bytes(listed.bytes)
+            bytes(deleted)
         ))?;
+        if kept > 0 {
+            print_text(&format!(
+                "{} stay as long as the archives of its copies need them.\n",
+                bytes(kept)
+            ))?;
+        }
     }
     Ok(true)
 }
