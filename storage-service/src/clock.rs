@@ -1,7 +1,7 @@
 //! Common moments for periodic tasks.
 //!
 //! Waking a thread costs more than most of these tasks do. All intervals therefore count from one origin, so that tasks with
-//! the same interval, or a multiple of it, share a wake-up. While a node is idle, its tasks all run at a longer interval.
+//! the same interval, or a multiple of it, share a wake-up. While a segment is idle, its tasks all run at a longer interval.
 //!
 //! An active node shifts that origin by a random phase. Otherwise nodes that were started together would all sync their metadata at
 //! the same moment, and no quorum would be free for commits.
@@ -35,13 +35,15 @@ impl Default for IdleSettings {
     }
 }
 
-/// The clock of one node's periodic tasks. Clones are the same clock.
+/// The clock of a node's or a segment's periodic tasks. Clones are the same clock.
 #[derive(Clone, Debug)]
 pub struct Clock {
     idle: IdleSettings,
     /// Less than a second.
     phase: Duration,
     activity: Arc<Activity>,
+    /// In the clock of a segment, the activity of its node.
+    of_node: Option<Arc<Activity>>,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +66,18 @@ impl Clock {
             idle,
             phase: Duration::from_millis(u64::from(Uuid::new_v4().as_fields().0 % 1000)),
             activity: Arc::default(),
+            of_node: None,
+        };
+        clock.note_activity();
+        clock
+    }
+
+    /// Returns a clock with the same moments that is idle by itself. Its activity is also this one's.
+    pub(crate) fn for_segment(&self) -> Clock {
+        let clock = Clock {
+            activity: Arc::default(),
+            of_node: Some(Arc::clone(&self.activity)),
+            ..*self
         };
         clock.note_activity();
         clock
@@ -76,8 +90,10 @@ impl Clock {
     /// Notes that periodic tasks may have work, because a segment has changed or needs a repair. Ends their idle pauses.
     pub fn note_activity(&self) {
         let now_ms = ORIGIN.elapsed().as_millis() as u64;
-        if time_since(self.activity.last_ms.swap(now_ms, Ordering::SeqCst)) >= self.idle.after {
-            self.activity.idleness_ended.notify_waiters();
+        for activity in self.of_node.iter().chain([&self.activity]) {
+            if time_since(activity.last_ms.swap(now_ms, Ordering::SeqCst)) >= self.idle.after {
+                activity.idleness_ended.notify_waiters();
+            }
         }
     }
 
@@ -159,6 +175,17 @@ mod tests {
         assert!(timeout(50 * MS, &mut next).await.is_err());
         clock.note_activity();
         timeout(PATIENCE, next).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_segments_activity_wakes_its_node_and_no_other_segment() {
+        let node = clock(Duration::ZERO, HOUR);
+        let (busy, idle) = (node.for_segment(), node.for_segment());
+        let (mut of_node, mut of_idle) = (std::pin::pin!(node.tick(MS)), std::pin::pin!(idle.tick(MS)));
+        assert!(timeout(MS, &mut of_node).await.is_err() && timeout(MS, &mut of_idle).await.is_err());
+        busy.note_activity();
+        timeout(PATIENCE, of_node).await.unwrap();
+        assert!(timeout(50 * MS, of_idle).await.is_err());
     }
 
     #[tokio::test]

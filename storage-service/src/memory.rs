@@ -56,6 +56,11 @@ impl MemoryBudget {
         }
     }
 
+    /// Returns the memory that one busy segment among idle ones gets for its index.
+    pub(crate) fn largest_index_bytes(&self) -> usize {
+        self.indexes.capacity / 2
+    }
+
     /// Returns how many open segments the budget covers.
     pub fn max_segments(&self) -> usize {
         self.bytes / SEGMENT_BYTES

@@ -167,6 +167,26 @@ impl Cluster {
         self.server.binaries = copies.expect("copy the programs");
     }
 
+    /// Converts a stopped node's data for the earlier releases.
+    ///
+    /// # Panics
+    /// If that fails.
+    pub fn downgrade_node(&self, index: usize) {
+        let (node, account) = (&self.nodes[index], &self.server.account);
+        let build = Binaries::locate().copy_to(&self.layout.bin().join("build"), account);
+        let mut quorumd = account.command(build.expect("copy the programs").quorumd());
+        quorumd.args([
+            "--downgrade",
+            "--node",
+            &node.name,
+            "--az",
+            &node.az,
+            "--listen",
+            &node.address(),
+        ]);
+        deployment::capture(quorumd.arg("--data").arg(node.data())).expect("quorumd --downgrade");
+    }
+
     /// Runs `initdb` and writes the settings of a compute.
     ///
     /// # Panics

@@ -14,10 +14,10 @@ use quorum::write_quorum;
 use serde::Deserialize;
 use storage_service::derived::RedoThreads;
 use storage_service::descriptors;
-use storage_service::disk::DiskLimit;
+use storage_service::disk::{Disk, DiskLimit, RealDisk};
 use storage_service::memory::MemoryBudget;
 use storage_service::metrics::{Endpoint, log_warnings};
-use storage_service::node::{ArchiveOptions, Node, NodeConfig};
+use storage_service::node::{ArchiveOptions, Node, NodeConfig, downgrade};
 use tls::{Tls, TlsFiles};
 use token::TokenKeys;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -109,7 +109,7 @@ struct Flags {
     /// Keep at least this much log, even if nothing needs it.
     #[arg(long, value_name = "BYTES")]
     log_retention_bytes: Option<Size>,
-    /// Keep at most this much log for a member or an archive that is away (default: 16 GB). A member that lacks more must
+    /// Keep at most this much log for a member or an archive that is away (default: a fifth of the disk, at least 16GB). A member that lacks more must
     /// be replaced, and the archive gets a gap. The last tenth of the disk is never used for this.
     #[arg(long, value_name = "BYTES")]
     kept_log: Option<Size>,
@@ -117,7 +117,8 @@ struct Flags {
     /// volume's writes fail as on a full disk.
     #[arg(long, value_name = "BYTES")]
     max_segment_bytes: Option<Size>,
-    /// Divide this much memory among the open segments of the process (default: each takes what it needs, up to about 500MB).
+    /// Divide this much memory among the open segments of the process (default: each takes what it needs, up to about 500MB). From 4GB on,
+    /// pages are built in larger rounds.
     #[arg(long, value_name = "BYTES")]
     memory_bytes: Option<Size>,
     /// Read all log and all pages this often, and mend what is damaged (default: 604800, one week). 0 turns this off.
@@ -137,6 +138,9 @@ struct Flags {
     /// record changes are refused until they are rewritten as a whole. May be given several times.
     #[arg(long, value_name = "LSN")]
     skip_record: Vec<Lsn>,
+    /// Convert the data of the stopped node to the formats of release 0.2.0, and exit.
+    #[arg(long)]
+    downgrade: bool,
     /// The format of the log messages on stderr.
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     log_format: LogFormat,
@@ -224,6 +228,9 @@ fn run(flags: &Flags) -> anyhow::Result<()> {
         None => ConfigFile::default(),
     };
     let nodes = nodes(flags, &file)?;
+    if flags.downgrade {
+        return nodes.iter().try_for_each(downgrade);
+    }
     let metrics = flags.metrics.as_ref().or(file.metrics.as_ref());
     match descriptors::raise_limit() {
         Ok(limit) => tracing::info!("the process may use {limit} file descriptors"),
@@ -385,9 +392,16 @@ fn apply_quantities(flags: &Flags, file: &ConfigFile, node: &mut NodeConfig) {
     if let Some(Size(bytes)) = flags.log_retention_bytes.or(file.log_retention_bytes) {
         node.log.retention_bytes = bytes;
     }
-    if let Some(Size(bytes)) = flags.kept_log.or(file.kept_log) {
-        node.log.kept_bytes = bytes;
-    }
+    node.log.kept_bytes = match flags.kept_log.or(file.kept_log) {
+        Some(Size(bytes)) => bytes,
+        None => {
+            // The data directory may not exist yet.
+            let room = node.data.ancestors().find_map(|path| RealDisk.room(path));
+            node.log
+                .kept_bytes
+                .max(room.map_or(0, |room| room.total_bytes / 5))
+        }
+    };
     if let Some(Period(period)) = flags.scrub_seconds.or(file.scrub_seconds) {
         node.derived.scrub_period = period;
     }

@@ -1,4 +1,4 @@
-//! The engine of a complete base: the store, the in-memory state, and what the two background threads share.
+//! The engine of a complete base: the store, the in-memory state, and what the background threads share.
 //!
 //! ```text
 //!  log --ingest--> index, overlay --coalesce--> store
@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
-use types::{ClusterFacts, Lsn, PageKey, Share};
+use types::{BLOCK_SIZE, ClusterFacts, Lsn, PageKey, Share};
 
 use crate::derived::background;
+use crate::derived::background::cleanup::{HeldPages, HiddenFrom};
 use crate::derived::content::base::ImportedBase;
 use crate::derived::error::DerivedError;
 use crate::derived::pages::unbuildable::UnbuildablePages;
@@ -28,7 +29,11 @@ use crate::derived::state::resets::{Dropped, Resets};
 use crate::derived::state::{State, decode};
 use crate::derived::store::{PageStore, Space, StoreView};
 use crate::derived::wakeups::{Demand, Event};
+use crate::disk::{Disk, RealDisk, Room};
 use crate::memory::Claim;
+
+/// However full the disk is, a round may collect this much.
+const LEAST_DISK_ALLOWANCE: u64 = 32 << 20;
 
 /// The store and the in-memory state of a complete base, shared by readers and the background threads.
 pub struct Engine {
@@ -46,7 +51,7 @@ pub struct Engine {
     pub state: RwLock<State>,
     pub indexed: IndexProgress,
     /// Why each kind of work stands still.
-    stalled: Mutex<[Option<String>; 2]>,
+    stalled: Mutex<[Option<String>; 3]>,
     /// Set if the store has failed or a thread has panicked, so that everything must be opened again.
     pub has_failed: AtomicBool,
     /// The reason why the store must be replaced with a copy of a peer's, if it must.
@@ -61,6 +66,11 @@ pub struct Engine {
     pub indexed_pages: AtomicU64,
     /// Whether the disk has no space for what only lagging replicas need.
     pub is_disk_short: AtomicBool,
+    /// How much of the disk the log and the pages of a round may take.
+    disk_allowance: AtomicU64,
+    /// Where the deletion of what a reset hides has stopped.
+    pub hidden_from: Mutex<Option<HiddenFrom>>,
+    pub held_pages: Mutex<HeldPages>,
     /// The directory of the store.
     pub directory: PathBuf,
     /// The directory for the files of past rounds.
@@ -98,11 +108,12 @@ impl Default for IndexProgress {
     }
 }
 
-/// The work of the two background threads.
+/// The work of a background thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BackgroundWork {
     Indexing = 0,
     Coalescing = 1,
+    Reclaiming = 2,
 }
 
 impl std::fmt::Display for BackgroundWork {
@@ -110,6 +121,7 @@ impl std::fmt::Display for BackgroundWork {
         f.write_str(match self {
             BackgroundWork::Indexing => "indexing",
             BackgroundWork::Coalescing => "coalescing",
+            BackgroundWork::Reclaiming => "reclaiming",
         })
     }
 }
@@ -159,6 +171,9 @@ impl Engine {
             past_directory,
             indexed_pages: AtomicU64::new(0),
             is_disk_short: AtomicBool::new(false),
+            disk_allowance: AtomicU64::new(u64::MAX),
+            hidden_from: Mutex::default(),
+            held_pages: Mutex::default(),
             unbuildable: UnbuildablePages::new(settings.clock.clone()),
             memory: settings.memory.as_ref().map(|budget| budget.indexes.claim()),
             share: AtomicU8::new(base.share.number()),
@@ -207,7 +222,7 @@ impl Engine {
         self.stop.load(Ordering::Acquire)
     }
 
-    /// Asks both threads to end.
+    /// Asks the threads to end.
     pub fn request_stop(&self) {
         self.stop.store(true, Ordering::Release);
         self.wake_ingest.notify_one();
@@ -226,12 +241,35 @@ impl Engine {
 
     /// Returns the memory usage to compare with the limits of the settings. If the node's budget allows only a tenth of
     /// [`DerivedSettings::index_bytes`], each byte counts ten times. Resets count once, because a round may be unable to free them.
+    ///
+    /// On a small disk, the index also counts as full when its log and their pages fill their allowance there. So rounds begin
+    /// sooner, and a load is slowed until its log has become pages.
     pub fn charged_bytes(&self, state: &State) -> usize {
-        let Some(claim) = &self.memory else {
-            return state.bytes();
-        };
         let (usual, resets) = (self.settings.index_bytes, state.resets.bytes());
-        (state.bytes() - resets).saturating_mul(usual) / claim.allowance().min(usual) + resets
+        let allowance = self
+            .memory
+            .as_ref()
+            .map_or(usual, |claim| claim.allowance().min(usual));
+        let in_memory = match allowance < usual {
+            true => (state.bytes() - resets).saturating_mul(usual) / allowance,
+            false => state.bytes() - resets,
+        };
+        let on_disk = state.indexed.bytes_since(state.applied) + (state.index.len() * BLOCK_SIZE) as u64;
+        let disk_share = on_disk as f64 / self.disk_allowance.load(Ordering::Relaxed) as f64;
+        in_memory.max((disk_share * usual as f64) as usize) + resets
+    }
+
+    /// Allows a round half of the space that ordinary writes may still take.
+    pub fn measure_disk(&self) {
+        let limit = self.settings.disk_limit.as_ref().map(|limit| limit.room());
+        let spare = RealDisk
+            .room(&self.directory)
+            .iter()
+            .chain(&limit)
+            .map(Room::spare_bytes)
+            .min();
+        let allowance = spare.map_or(u64::MAX, |bytes| (bytes / 2).max(LEAST_DISK_ALLOWANCE));
+        self.disk_allowance.store(allowance, Ordering::Relaxed);
     }
 
     /// Whether even log that a reader is waiting for must wait for a round.
@@ -253,11 +291,8 @@ impl Engine {
         state.bytes() > limit || (is_pool_full && self.charged_bytes(state) > limit && can_free())
     }
 
-    /// Begins or ends a shortage of memory if other segments have taken or freed some.
+    /// Begins or ends a shortage if others have taken or freed memory or disk space.
     pub fn follow_allowance(&self) {
-        if self.memory.is_none() {
-            return;
-        }
         let state = self.state.read();
         if self.is_short(&state) != self.is_memory_short.load(Ordering::Acquire) {
             self.publish_indexed(&state);
@@ -317,7 +352,7 @@ impl Engine {
         }
     }
 
-    /// Why indexing or coalescing stands still; `None` if neither does.
+    /// Why background work stands still; `None` if none does.
     pub fn stalled(&self) -> Option<String> {
         let stalled = self.stalled.lock();
         let reasons: Vec<&str> = stalled.iter().flatten().map(String::as_str).collect();

@@ -11,6 +11,7 @@
 
 pub(crate) mod background;
 mod content;
+mod downgrade;
 mod engine;
 mod error;
 mod pages;
@@ -39,6 +40,7 @@ use wal::Page;
 
 pub use content::base::ImportedBase;
 pub use content::compute_image::{ImagePart, ImageScope, OmittedFiles};
+pub(crate) use downgrade::downgrade;
 pub use error::DerivedError;
 pub use pages::read_pages::ReadPage;
 pub use pages::unbuildable::UnbuildablePage;
@@ -47,11 +49,11 @@ pub use read_point::ReadPoint;
 pub use record_log::{LogPosition, LogRecords, LogView, RecordLog};
 pub use scrub::ScrubProgress;
 pub use settings::DerivedSettings;
-pub(crate) use snapshots::remove_directory;
 pub use snapshots::{
     CopyProgress, IncomingSnapshot, LentSnapshot, ListedFile, MAX_SNAPSHOTS, OpenSnapshot, SNAPSHOT_FORMATS,
     Siblings, Snapshot, SnapshotListing,
 };
+pub(crate) use snapshots::{is_known_format, remove_directory};
 pub(crate) use space::SpaceCheck;
 pub use state::redo_threads::RedoThreads;
 pub use wal::{page_checksum, set_page_checksum};
@@ -169,6 +171,7 @@ impl Running {
         };
         running.spawn(BackgroundWork::Indexing, background::ingest::run)?;
         running.spawn(BackgroundWork::Coalescing, background::coalesce::run)?;
+        running.spawn(BackgroundWork::Reclaiming, background::reclaim::run)?;
         Ok(running)
     }
 

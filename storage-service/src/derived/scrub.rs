@@ -13,6 +13,7 @@ use types::{BLOCK_SIZE, Lsn};
 
 use super::background::cleanup::{END_OF_KEYS, parse_page_key};
 use super::engine::Engine;
+use super::pages::chain::Chain;
 use super::pages::read_pages;
 use super::pages::stored_page::StoredPage;
 use super::store::{Space, StoreError, StoreView, VersionKey};
@@ -162,12 +163,19 @@ fn needs_mending(engine: &Engine, view: &dyn StoreView, version: &VersionKey) ->
         Err(StoreError::Damaged(_)) => None,
         other => other?,
     };
-    let page = stored.and_then(|(_, bytes)| StoredPage::from_bytes(&bytes, Box::new([0; BLOCK_SIZE])).ok());
-    if matches!(page, Some(StoredPage::Image(_) | StoredPage::Zeros)) {
-        return Ok(false);
-    }
     let key =
         parse_page_key(&version.key).ok_or_else(|| DerivedError::Damaged("the key of a page".to_owned()))?;
+    if let Some((_, stored)) = stored {
+        let buffer = Box::new([0; BLOCK_SIZE]);
+        // A round stores a chain without trying its records.
+        let page = match Chain::parse(&stored) {
+            Some(chain) => Some(chain.build(key, view, buffer)?),
+            None => StoredPage::from_bytes(&stored, buffer).ok(),
+        };
+        if matches!(page, Some(StoredPage::Image(_) | StoredPage::Zeros)) {
+            return Ok(false);
+        }
+    }
     let indexed = engine.state.read().indexed;
     match read_pages::page(engine, key, indexed) {
         // It is about to be deleted.

@@ -13,6 +13,9 @@ use crate::derived::store::{FjallSettings, StoreSettings};
 use crate::disk::DiskLimit;
 use crate::memory::MemoryBudget;
 
+/// How much a memory budget may enlarge rounds. After a restart, a node indexes the log of a round again before it serves pages.
+const LARGEST_ROUND_FACTOR: usize = 8;
+
 /// Settings of the derived state.
 #[derive(Clone, Debug)]
 pub struct DerivedSettings {
@@ -49,11 +52,11 @@ pub struct DerivedSettings {
     pub scrub_period: Duration,
     /// The threads that build pages. The nodes of a process share them.
     pub redo_threads: RedoThreads,
-    /// The clock for periodic tasks. A node puts its own here.
+    /// The clock for periodic tasks. A node puts the segment's here.
     pub clock: Clock,
     /// The segments with which a copy of a peer's pages may share files. A node sets this.
     pub siblings: Siblings,
-    /// The budget that the segments of a process share. It may lower the limits of the index and the store.
+    /// The budget that the segments of a process share. It may change the limits of the index and the store.
     pub memory: Option<Arc<MemoryBudget>>,
     /// The segment's limit on disk space. A node sets this.
     pub disk_limit: Option<Arc<DiskLimit>>,
@@ -79,8 +82,15 @@ impl DerivedSettings {
         }
     }
 
-    /// Applies a memory budget. Batches become smaller, because every segment keeps the buffers for two of them.
+    /// Applies a memory budget. Batches become smaller, because every segment keeps the buffers for two of them. A large budget
+    /// makes rounds larger, so that a page that keeps changing is written less often.
     pub fn set_memory_budget(&mut self, budget: Arc<MemoryBudget>) {
+        let factor = (budget.largest_index_bytes() / self.index_bytes.max(1)).clamp(1, LARGEST_ROUND_FACTOR);
+        self.index_bytes *= factor;
+        self.round_wal_bytes = self.round_wal_bytes.saturating_mul(factor as u64);
+        if let StoreSettings::Fjall(store) = &mut self.store {
+            store.pages_memtable_bytes *= factor.div_ceil(2) as u64;
+        }
         self.memory = Some(budget);
         self.ingest_batch_bytes = self.ingest_batch_bytes.min(256 << 10);
     }
@@ -146,6 +156,23 @@ impl Default for DerivedSettings {
             disk_limit: None,
             store: StoreSettings::default(),
             skipped_records: BTreeSet::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_grow_with_the_memory_budget() {
+        for (budget_gb, index_mb, round_mb) in [(1, 128, 512), (8, 512, 2048), (256, 1024, 4096)] {
+            let mut settings = DerivedSettings::default();
+            settings.set_memory_budget(Arc::new(MemoryBudget::new(budget_gb << 30)));
+            assert_eq!(
+                (settings.index_bytes >> 20, settings.round_wal_bytes >> 20),
+                (index_mb, round_mb)
+            );
         }
     }
 }

@@ -70,14 +70,22 @@ impl Room {
     }
 
     /// Whether ordinary writes must stop, because less than the reserve and the headroom would be free after `pending_bytes`.
-    /// The headroom is for the log of commands that free space, for starts of servers, and for compactions, which
-    /// rewrite all keys of a store.
     pub fn is_low(&self, pending_bytes: u64) -> bool {
-        let headroom = (self.total_bytes / 20)
+        self.free_bytes.saturating_sub(pending_bytes) < self.reserve_bytes() + self.headroom_bytes()
+    }
+
+    /// Returns how much ordinary writes may still take.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.free_bytes
+            .saturating_sub(self.reserve_bytes() + self.headroom_bytes())
+    }
+
+    /// Returns the space for the log of commands that free space, for starts of servers, and for the page store's upkeep.
+    fn headroom_bytes(&self) -> u64 {
+        (self.total_bytes / 20)
             .clamp(32 << 20, 1 << 30)
             .max(self.total_bytes / 50)
-            .min(self.total_bytes / 8);
-        self.free_bytes.saturating_sub(pending_bytes) < self.reserve_bytes() + headroom
+            .min(self.total_bytes / 8)
     }
 
     /// Whether the log should be trimmed soon.

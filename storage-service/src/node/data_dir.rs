@@ -24,7 +24,7 @@ use super::newer_format;
 use crate::disk::{Disk, Room};
 use crate::segment::{ClosedSegment, META_FILE_NAME, MetaFileError, Segment};
 
-const NODE_FILE: &str = "node.json";
+pub(super) const NODE_FILE: &str = "node.json";
 pub(super) const LABEL_FILE: &str = "volume.json";
 const SEGMENTS: &str = "segments";
 const RETIRED: &str = "retired";

@@ -11,6 +11,7 @@
 //! * `volume_size`, `disk_usage`: measure the volume for its quota, and the segment for the node's limit
 //! * `backtrack`: keeps snapshots for clones of earlier moments
 //! * `archiver`: uploads WAL and snapshots to the archive
+//! * `downgrade`: converts a stopped node for the last release
 //! * this file: starts and stops the node
 
 mod archiver;
@@ -21,6 +22,7 @@ mod copy_store;
 mod copy_values;
 mod data_dir;
 mod disk_usage;
+mod downgrade;
 mod mend;
 mod newer_format;
 mod no_answer;
@@ -50,6 +52,7 @@ use tonic::transport::Server;
 pub use archiver::{ArchiveOptions, ArchiveSettings};
 pub use config::NodeConfig;
 pub use data_dir::{DataDirError, DataDirLock, VolumeLabel};
+pub use downgrade::downgrade;
 pub use no_answer::NoAnswer;
 pub use open_segment::OpenSegment;
 pub use segments::{Condition, ListedSegment, Removal, Segments};

@@ -89,6 +89,7 @@ impl OpenSegment {
         unused_for: Duration,
         known: &KnownFrames,
     ) -> Result<OpenSegment, SegmentError> {
+        let clock = clock.for_segment();
         let settings = SegmentSettings {
             node: config.name.clone(),
             az: config.az.clone(),

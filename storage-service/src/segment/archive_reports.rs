@@ -16,6 +16,8 @@ pub const REPORT_LIFE: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub struct ArchiveReports {
     is_exempt: AtomicBool,
+    /// Set while gossip leaves out rounds. Reports do not age meanwhile.
+    is_resting: AtomicBool,
     own: Mutex<Option<ArchiveReport>>,
     peers: Mutex<BTreeMap<SegmentId, (Instant, ArchiveReport)>>,
 }
@@ -43,10 +45,20 @@ impl ArchiveReports {
         self.peers.lock().insert(peer, (Instant::now(), report));
     }
 
+    pub(super) fn set_resting(&self, is_resting: bool) {
+        let mut peers = self.peers.lock();
+        if self.is_resting.swap(is_resting, Ordering::Relaxed) {
+            peers
+                .values_mut()
+                .for_each(|(received, _)| *received = Instant::now());
+        }
+    }
+
     /// Returns the recent reports of the peers that use the archive at `url`.
     pub fn of_peers(&self, url: &str) -> BTreeMap<SegmentId, ArchiveReport> {
         let mut peers = self.peers.lock();
-        peers.retain(|_, (received, report)| received.elapsed() < REPORT_LIFE && report.url == url);
+        let is_recent = |at: &Instant| self.is_resting.load(Ordering::Relaxed) || at.elapsed() < REPORT_LIFE;
+        peers.retain(|_, (received, report)| is_recent(received) && report.url == url);
         peers
             .iter()
             .map(|(peer, (_, report))| (*peer, report.clone()))

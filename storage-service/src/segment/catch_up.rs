@@ -71,8 +71,10 @@ impl Segment {
         let (mut agreed, mut skipped) = (None, 0);
         loop {
             let interval = self.settings.gossip_interval;
-            // Members take turns at an archive by their recent reports.
-            let may_skip = agreed.is_some() && self.archive.own().is_none();
+            // Members take turns at an archive by their recent reports. While it has work, the segment is not idle.
+            let is_archive_settled = || self.archive.own().is_none() || self.clock().is_idle();
+            let may_skip = agreed.is_some() && is_archive_settled();
+            self.archive.set_resting(may_skip);
             let is_urgent = tokio::select! {
                 biased;
                 () = self.catch_up_now.notified() => true,
@@ -87,7 +89,7 @@ impl Segment {
             let state = Some((view, membership.clone()));
             let has_news =
                 self.has_differing_peer.swap(false, Ordering::Relaxed) || is_urgent || !self.is_log_sound();
-            if may_skip && state == agreed && !has_news && skipped < SKIPPED_ROUNDS {
+            if may_skip && is_archive_settled() && state == agreed && !has_news && skipped < SKIPPED_ROUNDS {
                 skipped += 1;
                 if self.clock().should_disconnect() {
                     clients.clear();

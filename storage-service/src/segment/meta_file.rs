@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use quorum::segment::{MetaError, SegmentMeta, decode_meta, encode_meta};
+use quorum::segment::{MetaError, SegmentMeta, decode_meta, encode_meta, encode_meta_for_downgrade};
 use types::NodeName;
 
 use crate::disk::{Disk, is_no_space, is_unreadable, read_around_bad_blocks};
@@ -191,7 +191,15 @@ fn reserve_bytes(meta: &SegmentMeta) -> usize {
 
 /// Returns the stored form of the metadata.
 fn two_copies(meta: &SegmentMeta) -> Vec<u8> {
-    let mut copy = encode_meta(meta);
+    twice(encode_meta(meta))
+}
+
+/// Replaces the metadata of a closed segment with the form that earlier releases read.
+pub(crate) fn downgrade_meta(disk: &dyn Disk, dir: &Path, meta: &SegmentMeta) -> io::Result<()> {
+    disk.replace(&dir.join(FILE_NAME), &twice(encode_meta_for_downgrade(meta)))
+}
+
+fn twice(mut copy: Vec<u8>) -> Vec<u8> {
     let length = copy.len() as u32;
     copy.resize((copy.len() + 4).next_multiple_of(BLOCK_BYTES) - 4, 0);
     copy.extend_from_slice(&length.to_le_bytes());
@@ -263,7 +271,7 @@ mod tests {
     fn the_metadata_of_an_older_version_is_read_and_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let (meta, path) = (format(dir.path()), dir.path().join(FILE_NAME));
-        let mut format_4 = two_copies(&meta);
+        let mut format_4 = twice(encode_meta_for_downgrade(&meta));
         let second_copy = format_4.len() / 2;
         (format_4[8], format_4[second_copy + 8]) = (4, 4);
         for older in [encode_meta(&meta), format_4] {

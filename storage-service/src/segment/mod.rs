@@ -47,6 +47,7 @@ use wal::WalLayout;
 pub use append::{AppendOutcome, ack_of};
 pub use archive_reports::REPORT_LIFE;
 pub use closed::{ClosedSegment, PeerReports};
+pub(crate) use meta_file::downgrade_meta;
 pub use meta_file::{FILE_NAME as META_FILE_NAME, MetaFileError};
 pub(crate) use slots::newer_slots_format;
 pub(crate) use values::ValueFile;
@@ -99,7 +100,7 @@ pub struct SegmentSettings {
     pub log: LogSettings,
     /// TLS for connections to peers; `None` for connections in the clear.
     pub tls: Option<Tls>,
-    /// The node's clock for periodic tasks.
+    /// The clock for periodic tasks.
     pub clock: Clock,
 }
 

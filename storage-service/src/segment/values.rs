@@ -186,6 +186,8 @@ impl Segment {
         name: ValueKey,
         saved: &SavedValue,
     ) -> Result<(), Box<Refused>> {
+        // The archive and the peers take it from here.
+        self.clock().note_activity();
         let _control = self.control.lock();
         if !name.needs_epoch() {
             self.check_context(context)?;

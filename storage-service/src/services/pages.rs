@@ -1,7 +1,7 @@
 //! `Pages`: pages and sizes of relations at an LSN.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -29,9 +29,12 @@ const MAX_BLOCKS: usize = 4096;
 /// The maximum number of pages that one stream has in memory: 64 MB. They stay there until the reader has received
 /// them.
 const MAX_PAGES: usize = 2 * MAX_BLOCKS;
-/// A request for at most this many pages is processed on the thread on which it arrived, because handing it to another
-/// thread and back takes longer than most pages do.
+/// A request for at most this many pages may be processed on the thread on which it arrived, because handing it to another
+/// thread and back takes longer than a page in memory does. Its stream waits meanwhile.
 const MAX_BLOCKS_INLINE: usize = 2;
+/// That happens only after this many such requests in a row have taken less than [`SLOW_READ`]. So reads from a disk overlap.
+const FAST_READS: u32 = 32;
+const SLOW_READ: Duration = Duration::from_micros(200);
 /// How long to wait for the log at a replica's position.
 const KEEP_PATIENCE: Duration = Duration::from_secs(1);
 /// Allows only one such request at a time in the process, however many nodes it has. This leaves another thread of the
@@ -43,11 +46,17 @@ static INLINE: Semaphore = Semaphore::const_new(1);
 pub struct PagesService {
     segments: Arc<Segments>,
     refused: Arc<AtomicU64>,
+    /// The number of small requests since the last slow one, up to about [`FAST_READS`].
+    fast_reads: Arc<AtomicU32>,
 }
 
 impl PagesService {
     pub fn new(segments: Arc<Segments>, refused: Arc<AtomicU64>) -> PagesService {
-        PagesService { segments, refused }
+        PagesService {
+            segments,
+            refused,
+            fast_reads: Arc::default(),
+        }
     }
 
     /// Answers a question of a stream. Returns the answer with the permit for its memory, which is held until the
@@ -103,12 +112,21 @@ impl PagesService {
         let at = lsn.min(readable);
         let keys = keys(request.fork, request.slru, &request.blocks)?;
         let is_small = keys.len() <= MAX_BLOCKS_INLINE;
-        let read = move |derived: &Derived| read(derived, &keys, at, request.accepts_compressed);
-        let pages = if let Some(_permit) = is_small.then(|| INLINE.try_acquire().ok()).flatten() {
-            read(derived)?
-        } else {
-            blocking(derived, read).await?
+        let read = move |derived: &Derived| {
+            let began = Instant::now();
+            let pages = read(derived, &keys, at, request.accepts_compressed)?;
+            Ok((pages, began.elapsed()))
         };
+        let may_inline = is_small && self.fast_reads.load(Ordering::Relaxed) >= FAST_READS;
+        let (pages, took) = match may_inline.then(|| INLINE.try_acquire().ok()).flatten() {
+            Some(_permit) => read(derived)?,
+            None => blocking(derived, read).await?,
+        };
+        if is_small && took >= SLOW_READ {
+            self.fast_reads.store(0, Ordering::Relaxed);
+        } else if is_small && !may_inline {
+            self.fast_reads.fetch_add(1, Ordering::Relaxed);
+        }
         admission.check()?;
         admission.open.page_request_time.record(started.elapsed());
         Ok(v1::GetPagesReply {

@@ -1,6 +1,7 @@
 //! Relations and databases that are created, truncated, dropped, and created again under the same number.
 
-use storage_service::derived::ReadPage;
+use storage_service::derived::store::{MemoryStores, PageStore, Space, StoreSettings};
+use storage_service::derived::{DerivedSettings, ReadPage};
 use types::{ContentItem, DatabaseKey, ForkNumber, RelFileNode, RelFork};
 
 use crate::derived_support::{self, DATABASE, Node, free_space_map, main_fork, rel};
@@ -419,4 +420,39 @@ fn a_commit_that_drops_eighty_thousand_relations_leaves_nothing_and_takes_others
         }
         assert_eq!(node.fill(kept, 0, end), Some(7));
     });
+}
+
+#[test]
+fn a_large_table_is_dropped_in_steps_and_its_successor_stays() {
+    const BLOCKS: u32 = 120_000;
+    let (fork, mut items) = (main_fork(16384), derived_support::empty_base());
+    let pages = bytes::Bytes::from(vec![0; 1000 * 8192]);
+    items.extend(
+        (0..BLOCKS)
+            .step_by(1000)
+            .map(|first_block| ContentItem::RelationPages {
+                fork,
+                first_block,
+                pages: pages.clone(),
+            }),
+    );
+    items.push(ContentItem::RelationSize { fork, blocks: BLOCKS });
+    let settings = DerivedSettings {
+        store: StoreSettings::Memory(MemoryStores::default()),
+        ..derived_support::quiet_settings()
+    };
+    let mut node = Node::with_base(settings, items);
+    let record = node.writer.truncate(rel(16384), 0);
+    node.append(record);
+    for block in [0, 49_999, 50_000, BLOCKS - 1] {
+        let record = node.writer.full_page(fork, block, 9);
+        node.append(record);
+    }
+    node.coalesce();
+    let store = node.memory_store();
+    let stored = || store.view().versions(Space::Pages, &[], &[255]).count();
+    derived_support::wait_until("only the new pages are stored", || stored() == 4);
+    for block in [0, 49_999, 50_000, BLOCKS - 1] {
+        assert_eq!(node.fill(fork, block, node.end()), Some(9));
+    }
 }

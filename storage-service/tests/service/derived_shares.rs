@@ -243,13 +243,10 @@ fn an_import_keeps_its_share_all_sizes_and_the_init_forks() {
 }
 
 #[test]
-fn a_snapshot_carries_its_share_under_a_format_of_its_own() {
+fn a_snapshot_carries_its_share() {
     let mut node = Node::new();
     write_all(&mut node, 1);
-    let format = |node: &Node| node.derived.lend_snapshot(BASE).unwrap().listing.format.clone();
-    assert_eq!(format(&node), "fjall 3, lz4");
     narrow(&node, share("0/2"));
-    assert_eq!(format(&node), "fjall 3, lz4, share");
     let root = node.directory.path().join("copy");
     assert_eq!(node.derived.snapshot(&root).unwrap().base.share, share("0/2"));
     let copy = OpenSnapshot::open(&root, &node.settings).unwrap();

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use fjall::{AbstractTree, Database, KeyspaceCreateOptions};
+use lsm_tree::{AbstractTree, Config};
 use storage_service::derived::store::{FjallSettings, FjallStore, PageStore, Space, StoreBatch, VersionKey};
 use types::Lsn;
+
+use crate::derived_support::wait_until;
 
 const BATCH_PAGES: u32 = 500;
 
@@ -80,11 +82,8 @@ impl Model {
         let snapshot = directory.path().join("snapshot");
         self.store.snapshot(&snapshot).unwrap();
         self.check(&open(&snapshot));
-        let database = Database::builder(snapshot).open().unwrap();
-        let pages = database
-            .keyspace("pages", KeyspaceCreateOptions::default)
-            .unwrap();
-        let manifest = pages.tree.current_version();
+        let pages = Config::new(snapshot.join("pages"), Default::default(), Default::default());
+        let manifest = pages.open().unwrap().current_version();
         let mut files = BTreeSet::new();
         for table in manifest.iter_tables() {
             files.insert(table.id());
@@ -131,4 +130,25 @@ fn commits_go_on_and_pages_survive_while_several_levels_are_compacted() {
         most_levels >= 2 && reclaims > 0,
         "{most_levels} levels, {reclaims} reclaims"
     );
+}
+
+#[test]
+fn the_keys_of_dropped_pages_go_without_further_commits() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut model = Model::new(directory.path());
+    model.load(200);
+    let before = model.store.disk_bytes();
+    for pages in Vec::from_iter(model.versions.split_off(&100)).chunks(2000) {
+        let mut batch = StoreBatch::default();
+        for &(page, lsn) in pages {
+            let key = page.to_be_bytes().to_vec();
+            batch.delete(Space::Pages, &VersionKey { key, lsn });
+        }
+        model.store.commit(batch).unwrap();
+    }
+    wait_until("the store is small", || {
+        model.store.reclaim_space().unwrap();
+        model.store.disk_bytes() < before / 100 && model.store.estimated_versions(Space::Pages) < 1000
+    });
+    model.check(&model.store);
 }

@@ -1,18 +1,10 @@
 //! Conformance tests for page stores. An engine's tests call [`check`] with a function that opens its store.
 
-use std::fs;
-use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
-
 use bytes::Bytes;
-use fjall::AbstractTree;
 use storage_service::derived::store::{
-    FjallSettings, FjallStore, MemoryStores, PageStore, Space, StoreBatch, VersionKey,
+    FjallSettings, FjallStore, MemoryStores, PageStore, Space, StoreBatch, StoreError, VersionKey,
 };
 use types::Lsn;
-
-use crate::derived_support::wait_until;
 
 /// Runs the whole suite. `open` must open the same store each time.
 fn check<S: PageStore>(open: impl Fn() -> S) {
@@ -198,7 +190,7 @@ fn the_fjall_store_conforms_with_incremental_writeback() {
     });
 }
 
-/// Memtables are written out by the committing threads and by the engine's. If one overtook another, a compaction would drop a
+/// Memtables are written out by the committing threads. If one overtook another, a compaction would drop a
 /// deletion before it has met its version.
 #[test]
 fn deleted_versions_stay_gone_while_incremental_writeback_comes_and_goes() {
@@ -206,7 +198,7 @@ fn deleted_versions_stay_gone_while_incremental_writeback_comes_and_goes() {
     const VERSIONS: u64 = 300;
     let directory = tempfile::tempdir().unwrap();
     let settings = FjallSettings {
-        pages_memtable_bytes: 32 << 10,
+        pages_memtable_bytes: 1 << 10,
         value_file_bytes: 256 << 10,
         ..FjallSettings::default()
     };
@@ -261,55 +253,10 @@ fn deleted_versions_stay_gone_while_incremental_writeback_comes_and_goes() {
 }
 
 #[test]
-fn a_paused_commit_writes_no_file_and_delays_no_other_call() {
-    const PATIENCE: Duration = Duration::from_secs(30);
-    let settings = FjallSettings {
-        pages_memtable_bytes: 1,
-        ..FjallSettings::default()
-    };
-    let other_calls: [fn(&FjallStore, &Path); 3] = [
-        |store, _| store.flush(Space::Pages).unwrap(),
-        |store, directory| drop(store.snapshot(&directory.join("snapshot")).unwrap()),
-        |store, _| {
-            store.set_incremental_writeback(true);
-            put(store, Space::Pages, b"b", 1, b"marker");
-        },
-    ];
-    for other_call in other_calls {
-        let directory = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(&directory.path().join("store"), &settings).unwrap();
-        let (polls, began) = (AtomicU32::new(0), Instant::now());
-        let is_paused = || {
-            polls.fetch_add(1, Ordering::Relaxed);
-            began.elapsed() < PATIENCE
-        };
-        let mut batch = StoreBatch::default();
-        batch.put(Space::Pages, b"a", Lsn(1), vec![1; 8192]);
-        std::thread::scope(|scope| {
-            scope.spawn(|| store.commit_with_pauses(batch, &is_paused).unwrap());
-            wait_until("the commit pauses", || polls.load(Ordering::Relaxed) > 10);
-            assert_eq!(store.disk_bytes(), 0);
-            assert!(store.view().newest(Space::Pages, b"a", Lsn(1)).unwrap().is_some());
-            other_call(&store, directory.path());
-        });
-        assert!(began.elapsed() < PATIENCE);
-        assert!(store.disk_bytes() >= 8192);
-    }
-}
-
-fn journal_bytes(directory: &Path) -> Vec<u8> {
-    let paths = fs::read_dir(directory)
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    let journals = paths.filter(|path| path.extension().is_some_and(|end| end == "jnl"));
-    journals.flat_map(|path| fs::read(path).unwrap()).collect()
-}
-
-#[test]
-fn the_fjall_store_writes_nothing_to_its_journal_and_large_memtables_out_by_itself() {
+fn the_fjall_store_writes_large_memtables_out_by_itself() {
     let directory = tempfile::tempdir().unwrap();
     let settings = FjallSettings {
-        pages_memtable_bytes: 4096,
+        pages_memtable_bytes: 256,
         meta_memtable_bytes: 4096,
         ..FjallSettings::default()
     };
@@ -317,43 +264,52 @@ fn the_fjall_store_writes_nothing_to_its_journal_and_large_memtables_out_by_itse
         let store = FjallStore::open(directory.path(), &settings).unwrap();
         (1..=50).for_each(|lsn| put(&store, space, key, lsn, &[7; 4096]));
         drop(store);
-        assert!(journal_bytes(directory.path()).iter().all(|byte| *byte == 0));
         let view = FjallStore::open(directory.path(), &settings).unwrap().view();
         let kept: Vec<_> = view
             .versions(space, b"j", b"k")
             .map(|version| version.unwrap().lsn.0)
             .collect();
-        assert!(kept.len() >= 50 - 4, "at most four memtables wait: {kept:?}");
+        assert!(kept.len() >= 50 - 4, "one memtable may be lost: {kept:?}");
         assert!(kept.iter().copied().eq(1..=kept.len() as u64), "{kept:?}");
     }
 }
 
-/// Earlier builds have used the engine's journal, which is never rotated now.
 #[test]
-fn an_old_journal_does_not_bring_back_what_the_fjall_store_has_deleted() {
+fn a_view_has_all_of_a_commit_or_nothing_while_the_trees_are_flushed_and_merged() {
+    const KEYS: u32 = 2000;
     let directory = tempfile::tempdir().unwrap();
-    let open = || FjallStore::open(directory.path(), &FjallSettings::default()).unwrap();
-    drop(open());
-    let with_engine = |work: &dyn Fn(&fjall::Keyspace)| {
-        let database = fjall::Database::builder(directory.path()).open().unwrap();
-        work(&database.keyspace("meta", Default::default).unwrap());
-    };
-    with_engine(&|meta| {
-        meta.insert(VersionKey::stored(b"oa", Lsn(1)), "flushed").unwrap();
-        meta.rotate_memtable_and_wait().unwrap();
+    let store = FjallStore::open(directory.path(), &FjallSettings::default()).unwrap();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for lsn in 1..=30 {
+                let mut batch = StoreBatch::default();
+                for (key, space) in (0..KEYS).zip([Space::Pages, Space::Meta].into_iter().cycle()) {
+                    batch.put(space, &key.to_be_bytes(), Lsn(lsn), vec![1; 40]);
+                }
+                store.commit(batch).unwrap();
+                store.flush(Space::Pages).unwrap();
+                store.flush(Space::Meta).unwrap();
+            }
+        });
+        while !writer.is_finished() {
+            let view = store.view();
+            let newest = |space, key: u32| view.newest(space, &key.to_be_bytes(), Lsn::MAX).unwrap();
+            assert_eq!(newest(Space::Pages, 0), newest(Space::Meta, KEYS - 1));
+        }
     });
-    assert!(journal_bytes(directory.path()).iter().any(|byte| *byte != 0));
-    let store = open();
-    assert_eq!(newest(&store, b"oa", 1), Some((1, b"flushed".to_vec())));
-    let mut batch = StoreBatch::default();
-    let (key, lsn) = (b"oa".to_vec(), Lsn(1));
-    batch.delete(Space::Meta, &VersionKey { key, lsn });
-    store.commit(batch).unwrap();
-    store.flush(Space::Meta).unwrap();
-    drop(store);
-    with_engine(&|meta| {
-        meta.tree.major_compact(u64::MAX, u64::MAX).unwrap();
-        assert_eq!(meta.approximate_len(), 0, "not even the deletion is left");
-    });
-    assert_eq!(newest(&open(), b"oa", 1), None);
+}
+
+/// An empty store in its place would give zeros for pages.
+#[test]
+fn a_store_that_lacks_a_file_is_damaged() {
+    for missing in ["version", "pages/current", "meta/current", "blobs/0"] {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || FjallStore::open(directory.path(), &FjallSettings::default());
+        let store = open().unwrap();
+        put(&store, Space::Pages, b"a", 1, &[7; 4096]);
+        store.flush(Space::Pages).unwrap();
+        drop(store);
+        std::fs::remove_file(directory.path().join(missing)).unwrap();
+        assert!(matches!(open(), Err(StoreError::Damaged(_))), "{missing}");
+    }
 }

@@ -251,7 +251,11 @@ fn a_node_whose_page_store_is_damaged_votes_at_once_and_copies_its_pages_from_an
     cluster.stop_node(DAMAGED);
     let derived = cluster.nodes[DAMAGED].segment_dir().join("derived");
     for file in files_below(&derived) {
-        if file.components().any(|part| part.as_os_str() == "keyspaces") {
+        if file.iter().any(|part| {
+            ["blobs", "pages", "meta"]
+                .map(std::ffi::OsStr::new)
+                .contains(&part)
+        }) {
             flip_a_byte_in_the_middle(&file);
         }
     }

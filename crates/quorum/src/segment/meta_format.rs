@@ -3,10 +3,11 @@
 //! ```text
 //! offset bytes
 //!      0     8  magic "PGQSEGM\n"
-//!      8     4  format version: 7 for a volume that is or was a follower, else 6 with shares, otherwise 5
+//!      8     4  format version: 8
 //!     12     4  bytes of the body
 //!     16     4  CRC-32C of the body
 //!     20     -  body, in this order:
+//!               layout          u8: 7 for a volume that is or was a follower, else 6 with shares, otherwise 5
 //!               node            text
 //!               segment         uuid
 //!               assignment      option: volume uuid, system identifier u64, membership
@@ -22,16 +23,17 @@
 //! epoch: u64, uuid            owner: uuid, text
 //! membership: stamp epoch, u64 version, u64 address revision, u32 count,
 //!             each: segment uuid, node text, az text, address text, way u8 (stays, leaves, joins)
-//!             from format 6 on, each member ends with its share u8 (`Share::number`), and these follow:
+//!             from layout 6 on, each member ends with its share u8 (`Share::number`), and these follow:
 //!             u32 count, the page members in the same form, u32 number of shares
-//!             in format 7, these follow: source (option: uuid, u32 count, each: address text), lineage (history),
+//!             in layout 7, these follow: source (option: uuid, u32 count, each: address text), lineage (history),
 //!             u8 began as a clone, forced promotion (option: u64)
 //! facts: u64 system identifier, u32 timeline, u32 segment bytes, u8 checksums,
 //!        u32 control version, u32 catalog version, u32 major
 //! ```
 //!
-//! Formats 3 to 5 have the same layout. The numbers make earlier programs refuse a segment: one that knows only format 3 takes
-//! every log for PostgreSQL 15's, and one that knows only format 4 cannot read compressed pages.
+//! Formats 5 to 7 lack the first byte, and have the layout of their number. So do formats 3 and 4, with layout 5. The numbers make
+//! earlier programs refuse a segment: one that knows only format 3 takes every log for PostgreSQL 15's, one that knows only format 4
+//! cannot read compressed pages, and one that knows only format 7 cannot open the page store.
 //!
 //! Formats 1 and 2 are still read. They have four unused bytes after the volume, and neither stamp nor ways. Format 1 also lacks
 //! the address revision.
@@ -49,7 +51,8 @@ use super::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
 
 const MAGIC: &[u8; 8] = b"PGQSEGM\n";
 /// The highest format that can be read.
-pub const VERSION: u32 = 7;
+pub const VERSION: u32 = 8;
+const VERSION_WITH_FOLLOWERS: u32 = 7;
 const VERSION_WITH_SHARES: u32 = 6;
 const VERSION_WITHOUT_SHARES: u32 = 5;
 const OLDEST_VERSION: u32 = 1;
@@ -85,7 +88,26 @@ impl MetaError {
 
 /// Returns the stored form of the metadata.
 pub fn encode_meta(meta: &SegmentMeta) -> Vec<u8> {
+    encode(meta, VERSION)
+}
+
+/// Like [`encode_meta`], in the lowest format from 5 to 7 that can express it.
+#[doc(hidden)]
+pub fn encode_meta_for_downgrade(meta: &SegmentMeta) -> Vec<u8> {
+    encode(meta, layout(meta))
+}
+
+fn layout(meta: &SegmentMeta) -> u32 {
+    match &meta.assignment {
+        Some(assignment) if assignment.membership.replication.is_some() => VERSION_WITH_FOLLOWERS,
+        Some(assignment) if assignment.membership.has_shares() => VERSION_WITH_SHARES,
+        _ => VERSION_WITHOUT_SHARES,
+    }
+}
+
+fn encode(meta: &SegmentMeta, version: u32) -> Vec<u8> {
     let mut body = Writer(Vec::with_capacity(1024));
+    body.0.extend((version == VERSION).then_some(layout(meta) as u8));
     body.text(&meta.node.0);
     body.uuid(meta.segment.0);
     body.option(&meta.assignment, |body, assignment| {
@@ -113,11 +135,6 @@ pub fn encode_meta(meta: &SegmentMeta) -> Vec<u8> {
     let body = body.0;
     let mut file = Vec::with_capacity(HEADER_BYTES + body.len());
     file.extend_from_slice(MAGIC);
-    let version = match &meta.assignment {
-        Some(assignment) if assignment.membership.replication.is_some() => VERSION,
-        Some(assignment) if assignment.membership.has_shares() => VERSION_WITH_SHARES,
-        _ => VERSION_WITHOUT_SHARES,
-    };
     file.extend_from_slice(&version.to_le_bytes());
     file.extend_from_slice(&(body.len() as u32).to_le_bytes());
     file.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
@@ -153,6 +170,9 @@ pub fn decode_meta(file: &[u8]) -> Result<SegmentMeta, MetaError> {
         offset: 0,
         version,
     };
+    if version == VERSION {
+        body.version = body.take::<1>()?[0].into();
+    }
     let meta = SegmentMeta {
         node: NodeName(body.text()?),
         segment: SegmentId(body.uuid()?),
@@ -197,6 +217,9 @@ pub fn decode_meta(file: &[u8]) -> Result<SegmentMeta, MetaError> {
     };
     if body.offset != body.bytes.len() {
         return Err(body.wrong("there are bytes after the end"));
+    }
+    if version == VERSION && body.version != layout(&meta) {
+        return Err(body.wrong("an invalid layout"));
     }
     Ok(meta)
 }
@@ -297,6 +320,7 @@ impl Writer {
 struct Reader<'a> {
     bytes: &'a [u8],
     offset: usize,
+    /// The format whose layout the body has.
     version: u32,
 }
 
@@ -569,7 +593,7 @@ mod tests {
         let mut meta = full();
         let membership = &mut meta.assignment.as_mut().unwrap().membership;
         (membership.stamp, membership.members[0].way) = (Epoch::NONE, Way::Stays);
-        let mut body = encode_meta(&meta).split_off(HEADER_BYTES);
+        let mut body = encode_meta_for_downgrade(&meta).split_off(HEADER_BYTES);
         let way = body.windows(5).position(|text| text == b":7101").unwrap() + 5;
         let volume_end = (4 + meta.node.0.len()) + 16 + 1 + 16;
         body.remove(way);
@@ -585,7 +609,7 @@ mod tests {
 
     #[test]
     fn earlier_formats_with_the_same_layout_are_read() {
-        let file = encode_meta(&full());
+        let file = encode_meta_for_downgrade(&full());
         assert_eq!(u32::from(file[8]), VERSION_WITHOUT_SHARES);
         for format in [3, 4] {
             assert_eq!(decode_meta(&file_of(format, &file[HEADER_BYTES..])), Ok(full()));
@@ -603,7 +627,8 @@ mod tests {
             }),
             ..SegmentMeta::formatted(NodeName("a0".into()), SegmentId::random())
         };
-        let file = encode_meta(&meta);
+        assert_eq!(decode_meta(&encode_meta(&meta)).as_ref(), Ok(&meta));
+        let file = encode_meta_for_downgrade(&meta);
         assert_eq!((file[8], decode_meta(&file)), (6, Ok(meta)));
     }
 
@@ -629,7 +654,8 @@ mod tests {
                 is_clone: true,
                 forced_at: Some(Lsn(80)),
             }));
-            let file = encode_meta(&meta);
+            assert_eq!(decode_meta(&encode_meta(&meta)).as_ref(), Ok(&meta));
+            let file = encode_meta_for_downgrade(&meta);
             assert_eq!((file[8], decode_meta(&file)), (7, Ok(meta)));
         }
     }

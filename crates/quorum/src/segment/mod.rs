@@ -44,7 +44,9 @@ pub use join::LogOffer;
 pub use lease::Lease;
 pub use lost_tail::TailWitness;
 pub use meta::{Assignment, CompleteBase, Holder, SegmentMeta, StartTarget};
-pub use meta_format::{MetaError, VERSION as META_VERSION, decode_meta, encode_meta};
+pub use meta_format::{
+    MetaError, VERSION as META_VERSION, decode_meta, encode_meta, encode_meta_for_downgrade,
+};
 pub use promise::{Granted, MAX_EPOCH_STEP, PromiseRequest};
 pub use start::{StartProgress, StartRequest};
 

@@ -1,20 +1,24 @@
 //! Deletes versions that can no longer be read. An interruption does no harm: what remains is found again through the
 //! reset that hides it, or when its page changes next.
 
-use types::{BLOCK_SIZE, DatabaseKey, ForkNumber, Lsn, PageKey, RelFileNode, RelFork, SlruKind};
+use std::collections::BTreeSet;
+
+use types::{DatabaseKey, ForkNumber, Lsn, PAGE_KEY_BYTES, PageKey, RelFileNode, RelFork, SlruKind};
 use wal::SlruTruncation;
 
+use super::versions::Versions;
 use crate::derived::engine::Engine;
 use crate::derived::error::DerivedError;
 use crate::derived::state::meta_key::{MetaKey, MetaRange, after_prefix};
 use crate::derived::state::resets::{Dropped, ResetId};
 use crate::derived::store::{Space, StoreBatch, StoreView, VersionKey};
-use crate::disk::{Disk, RealDisk};
 
 /// Deletions in one commit.
 pub const DELETIONS_PER_BATCH: usize = 1000;
 /// Resets whose deletions are made durable together.
 const RESETS_AT_ONCE: usize = 20_000;
+/// Hidden versions to look at before other work gets its turn.
+const HIDDEN_AT_ONCE: usize = 50_000;
 /// A key above all stored keys.
 pub const END_OF_KEYS: &[u8] = &[u8::MAX; 64];
 
@@ -23,8 +27,6 @@ struct Deletions<'a> {
     engine: &'a Engine,
     batch: StoreBatch,
     number: usize,
-    /// The number of page images after which to stop, for callers that can.
-    images_left: u64,
 }
 
 impl<'a> Deletions<'a> {
@@ -33,20 +35,16 @@ impl<'a> Deletions<'a> {
             engine,
             batch: StoreBatch::default(),
             number: 0,
-            images_left: u64::MAX,
         }
     }
 
-    /// Adds a deletion. Returns whether this committed a batch.
-    fn delete(&mut self, space: Space, version: &VersionKey) -> Result<bool, DerivedError> {
+    fn delete(&mut self, space: Space, version: &VersionKey) -> Result<(), DerivedError> {
         self.batch.delete(space, version);
         self.number += 1;
-        self.images_left = self.images_left.saturating_sub((space == Space::Pages).into());
-        if self.number < DELETIONS_PER_BATCH {
-            return Ok(false);
+        match self.number < DELETIONS_PER_BATCH {
+            true => Ok(()),
+            false => self.flush(),
         }
-        self.flush()?;
-        Ok(true)
     }
 
     fn flush(&mut self) -> Result<(), DerivedError> {
@@ -101,23 +99,36 @@ pub fn delete_old_metadata(
     deletions.flush()
 }
 
-/// Deletes, a few at a time, page images that were kept for readers that have finished. Images that remain after a
-/// restart are found when their page changes next.
+/// The pages of which versions are kept for readers at old positions. Each entry stands for [`HELD_GROUP`] adjacent ones.
 #[derive(Default)]
-pub struct Leftovers {
-    /// The next stored key to look at, or `None` if there is nothing to do.
-    next: Option<Vec<u8>>,
+pub struct HeldPages(BTreeSet<[u8; PAGE_KEY_BYTES]>);
+
+const HELD_GROUP: u8 = 16;
+
+impl HeldPages {
+    pub fn insert(&mut self, page: PageKey) {
+        // The key of a relation's page ends with its block, in big-endian order.
+        let mut first = page.to_bytes();
+        first[PAGE_KEY_BYTES - 1] &= !(HELD_GROUP - 1);
+        self.0.insert(first);
+    }
 }
 
-/// Versions to look at before other work gets its turn.
-const LEFTOVERS_AT_ONCE: usize = 20_000;
+/// Deletes, a few at a time, versions that were kept for readers that have finished. Those that remain after a
+/// restart are found when their page changes next.
+#[derive(Default)]
+pub struct Leftovers(HeldPages);
+
+/// Groups of pages to look at before other work gets its turn.
+const LEFTOVERS_AT_ONCE: usize = 200;
 
 impl Leftovers {
-    /// Deletes some of the images. Returns whether there may be more.
+    /// Deletes some of the versions. Returns whether there may be more.
     ///
     /// # Errors
     /// The store fails.
     pub fn delete_some(&mut self, engine: &Engine) -> Result<bool, DerivedError> {
+        let groups = &mut self.0.0;
         let (held, applied, view) = {
             let mut state = engine.state.write();
             let applied = state.applied;
@@ -125,57 +136,73 @@ impl Leftovers {
                 return Ok(false); // replicas still read replaced images
             }
             if state.pins.take_leftovers(applied) {
-                self.next = Some(Vec::new());
+                groups.append(&mut engine.held_pages.lock().0);
             }
             (state.pins.positions(), applied, engine.store.view())
         };
-        let Some(from) = self.next.take() else {
+        if groups.is_empty() {
             return Ok(false);
-        };
+        }
         let mut deletions = Deletions::new(engine);
-        let mut before: Option<VersionKey> = None;
-        for (number, version) in view.versions(Space::Pages, &from, END_OF_KEYS).enumerate() {
-            let version = version?;
-            let is_another = before.as_ref().is_none_or(|before| before.key != version.key);
-            if is_another && number >= LEFTOVERS_AT_ONCE {
-                self.next = Some(version.key);
-                break;
-            }
-            if let Some(before) = before.replace(version.clone())
-                && !is_another
-                && version.lsn <= applied
-                && !held.sees(before.lsn, version.lsn)
-            {
-                deletions.delete(Space::Pages, &before)?;
+        for first in std::iter::from_fn(|| groups.pop_first()).take(LEFTOVERS_AT_ONCE) {
+            let mut last = first;
+            last[PAGE_KEY_BYTES - 1] |= HELD_GROUP - 1;
+            let stored: Result<Vec<_>, _> = view
+                .versions(Space::Pages, &first, &after_prefix(&last))
+                .collect();
+            for of_page in stored?.chunk_by(|one, next| one.key == next.key) {
+                let (key, lsns) = (&of_page[0].key, Vec::from_iter(of_page.iter().map(|it| it.lsn)));
+                for (lsn, until) in Versions::read(view.as_ref(), key, &lsns)?.replaced_by(applied) {
+                    match held.sees(lsn, until) {
+                        true => drop(engine.held_pages.lock().0.insert(first)),
+                        false => deletions.delete(
+                            Space::Pages,
+                            &VersionKey {
+                                key: key.clone(),
+                                lsn,
+                            },
+                        )?,
+                    }
+                }
             }
         }
         deletions.flush()?;
-        if self.next.is_none() {
+        if groups.is_empty() {
             engine.store.flush(Space::Pages)?;
         }
-        Ok(self.next.is_some())
+        Ok(!groups.is_empty())
     }
 }
 
+/// A reset, and the key of the first page that it may still hide.
+pub type HiddenFrom = (ResetId, Vec<u8>);
+
 /// Deletes what persisted resets hide, then the resets themselves. Leaves resets that a reader at an old position does
-/// not see yet, and stops early if there is more urgent work.
+/// not see yet, and stops early if there is more urgent work. Returns whether there may be more.
 ///
 /// # Errors
 /// The store fails.
-pub fn delete_hidden(engine: &Engine, applied: Lsn) -> Result<(), DerivedError> {
-    while delete_some_hidden(engine, applied)? && !has_to_leave_off(engine) {}
-    Ok(())
+pub fn delete_hidden(engine: &Engine, applied: Lsn) -> Result<bool, DerivedError> {
+    while delete_some_hidden(engine, applied)? {
+        if has_to_leave_off(engine) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether to stop for more urgent work. If it is the resets themselves that fill the memory, nothing is more urgent
 /// than deleting them.
 fn has_to_leave_off(engine: &Engine) -> bool {
-    let state = engine.state.read();
-    engine.is_stopping()
-        || engine.charged_bytes(&state) - state.resets.bytes() > engine.settings.round_index_bytes()
+    let (state, settings) = (engine.state.read(), &engine.settings);
+    let is_round_due = engine.charged_bytes(&state) - state.resets.bytes() > settings.round_index_bytes()
+        || state.indexed.bytes_since(state.applied) >= settings.round_wal_bytes;
+    let applied = state.applied;
+    drop(state);
+    engine.is_stopping() || is_round_due || super::coalesce::is_wanted(engine, applied)
 }
 
-/// Deletes what the oldest resets hide, then these resets. Returns whether there may be more.
+/// Deletes some of what the oldest resets hide, then the resets that hide nothing more. Returns whether there may be more.
 fn delete_some_hidden(engine: &Engine, applied: Lsn) -> Result<bool, DerivedError> {
     let resets = {
         let state = engine.state.read();
@@ -189,19 +216,33 @@ fn delete_some_hidden(engine: &Engine, applied: Lsn) -> Result<bool, DerivedErro
     }
     let view = engine.store.view();
     let mut deletions = Deletions::new(engine);
-    // The files of a dropped table may hold other pages too. If all of them became garbage together, the copies of those pages
-    // might not fit on the disk, and nothing would be freed.
-    if let Some(room) = RealDisk.room(&engine.directory) {
-        deletions.images_left = room.free_bytes / 2 / BLOCK_SIZE as u64;
-    }
-    let mut done: Vec<ResetId> = Vec::new();
+    let resumed = engine.hidden_from.lock().take();
+    let (mut done, mut pages_left, mut stopped) = (Vec::new(), HIDDEN_AT_ONCE, None);
     for (id, dropped) in &resets {
-        if !delete_hidden_by(engine, &mut deletions, view.as_ref(), (*id, dropped))? {
+        let from = resumed
+            .as_ref()
+            .filter(|(reset, _)| reset == id)
+            .map(|(_, key)| &key[..]);
+        let next = delete_hidden_by(
+            &mut deletions,
+            view.as_ref(),
+            (*id, dropped),
+            from,
+            &mut pages_left,
+        )?;
+        stopped = next.map(|key| (*id, key));
+        if stopped.is_some() {
             break;
         }
         done.push(*id);
     }
+    drop(view);
     deletions.flush()?;
+    let is_any_left = stopped.is_some() || done.len() == RESETS_AT_ONCE;
+    *engine.hidden_from.lock() = stopped;
+    if done.is_empty() {
+        return Ok(is_any_left);
+    }
     // The deletions must be durable before the resets are deleted, which hide the deleted versions.
     engine.store.flush(Space::Pages)?;
     engine.store.flush(Space::Meta)?;
@@ -211,43 +252,45 @@ fn delete_some_hidden(engine: &Engine, applied: Lsn) -> Result<bool, DerivedErro
         engine.publish_indexed(&state);
     }
     engine.round_end.notify();
-    let is_any_left = done.len() == RESETS_AT_ONCE;
     for (lsn, number) in done {
         let key = MetaKey::Reset { lsn, number }.to_bytes();
         deletions.delete(Space::Meta, &VersionKey { key, lsn })?;
     }
     deletions.flush()?;
-    drop(view);
-    let needs_space = deletions.images_left == 0;
-    while needs_space && !has_to_leave_off(engine) && engine.store.reclaim_space()? {}
-    Ok(is_any_left || needs_space)
+    Ok(is_any_left)
 }
 
-/// Deletes what one reset hides. Returns false if it stopped before the end.
+/// Deletes what one reset hides, apart from the pages before `from`. Returns the page at which to continue if it has looked at
+/// `pages_left` before the end.
 fn delete_hidden_by(
-    engine: &Engine,
     deletions: &mut Deletions<'_>,
     view: &dyn StoreView,
     ((lsn, _), dropped): (ResetId, &Dropped),
-) -> Result<bool, DerivedError> {
+    from: Option<&[u8]>,
+    pages_left: &mut usize,
+) -> Result<Option<Vec<u8>>, DerivedError> {
     for (space, range) in hidden_ranges(dropped) {
-        for version in view.versions(space, &range.from, &range.to) {
+        let from = from.filter(|_| space == Space::Pages).unwrap_or(&range.from);
+        for version in view.versions(space, from, &range.to) {
             let version = version?;
-            if version.lsn < lsn
-                && deletions.delete(space, &version)?
-                && (deletions.images_left == 0 || has_to_leave_off(engine))
-            {
-                return Ok(false);
+            if space == Space::Pages {
+                if *pages_left == 0 && version.key != from {
+                    return Ok(Some(version.key));
+                }
+                *pages_left = pages_left.saturating_sub(1);
+            }
+            if version.lsn < lsn {
+                deletions.delete(space, &version)?;
             }
         }
     }
     if let Dropped::Slru(truncation) = dropped {
         delete_slru(deletions, view, truncation, lsn)?;
     }
-    Ok(true)
+    Ok(None)
 }
 
-/// Returns the ranges of stored keys in which a reset hides versions.
+/// Returns the ranges of stored keys in which a reset hides versions. At most one is of pages.
 fn hidden_ranges(dropped: &Dropped) -> Vec<(Space, MetaRange)> {
     match dropped {
         Dropped::Tail { fork, from_block } => vec![(Space::Pages, fork_pages(*fork, *from_block))],
@@ -267,7 +310,7 @@ fn hidden_ranges(dropped: &Dropped) -> Vec<(Space, MetaRange)> {
     }
 }
 
-fn first_page(rel: RelFileNode) -> [u8; types::PAGE_KEY_BYTES] {
+fn first_page(rel: RelFileNode) -> [u8; PAGE_KEY_BYTES] {
     PageKey::relation(rel, ForkNumber::Main, 0).to_bytes()
 }
 

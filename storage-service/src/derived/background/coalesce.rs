@@ -3,8 +3,8 @@
 //! Each round has a target: a mark that no cut can undo and below which the writer no longer reads. The order of the
 //! steps makes it safe to stop a round anywhere, and reads never see it half done:
 //!
-//! 1. Write an image of every changed page, with the LSN of its last change, in any order and on several threads. The
-//!    images are not needed before step 3, but they are correct, so those of an interrupted round do no harm.
+//! 1. Write a version of every changed page, with the LSN of its last change, in any order and on several threads: an image, or a
+//!    chain of records. They are not needed before step 3, but they are correct, so those of an interrupted round do no harm.
 //! 2. Flush the images to disk. Then commit metadata, resets and the mark, which is the new persisted position, in one
 //!    commit, and flush that too.
 //! 3. Make the index and the overlay forget what is persisted. From here on, reads below the target are refused.
@@ -14,27 +14,26 @@
 //! metadata that is visible there, and step 4 keeps what is visible there. For a replica below the target, step 3 saves the
 //! index in a file, and step 4 is put off ([`past`]).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use types::{BLOCK_SIZE, Lsn, PageKey};
+use types::{BLOCK_SIZE, Lsn};
 use uuid::Uuid;
 
 use super::cleanup::{self, Leftovers};
+use super::duty_cycle::{Activity, DutyCycle};
 use super::narrow::Narrowing;
 use super::past;
+use super::write_pages::write_pages;
 use crate::derived::engine::{BackgroundWork, Counters, Engine};
 use crate::derived::error::DerivedError;
-use crate::derived::pages::build_page::{Scratch, build};
-use crate::derived::state::index::{Pending, PendingPage, Portion};
+use crate::derived::pages::build_page::Scratch;
+use crate::derived::state::State;
+use crate::derived::state::index::{PendingPage, Portion};
 use crate::derived::state::marks::Mark;
-use crate::derived::state::meta_key::{MetaKey, MetaRange, VolumeItem, encode_value};
-use crate::derived::state::pins::PinnedPositions;
+use crate::derived::state::meta_key::{MetaKey, VolumeItem, encode_value};
 use crate::derived::state::resets::{Dropped, ResetId};
-use crate::derived::state::{Plan, State};
 use crate::derived::store::{Space, StoreBatch, VersionKey};
 
 /// A page with at least this many records in a round counts as hot: it changes all the time.
@@ -44,14 +43,6 @@ const POLL: Duration = Duration::from_millis(100);
 const IDLE_POLL: Duration = Duration::from_secs(1);
 /// How long to wait before retrying a failed round.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How often to check whether deleted images take too much space.
-const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
-/// How long to wait after that space could not be freed.
-const RECLAIM_RETRY_PAUSE: Duration = Duration::from_secs(600);
-/// The foreground counts as busy if records arrived less than this long ago.
-const BUSY_WITHIN: Duration = Duration::from_millis(100);
-/// While the foreground is busy, a thread rests after the first step of building pages that ends this long after its last rest.
-const WORK_BETWEEN_RESTS: Duration = Duration::from_micros(500);
 
 /// Runs the coalescing thread until the engine is stopped.
 pub fn run(engine: &Arc<Engine>) {
@@ -59,15 +50,11 @@ pub fn run(engine: &Arc<Engine>) {
     let mut leftovers = Leftovers::default();
     let mut narrowing = Narrowing::resume(engine);
     let mut size = RoundSize::random();
-    let mut reclaim_at = Instant::now() + RECLAIM_INTERVAL;
     while !engine.is_stopping() {
+        engine.measure_disk();
         engine.follow_allowance();
         pause_for_attach(engine);
         engine.store.set_incremental_writeback(activity.is_busy(engine));
-        if Instant::now() >= reclaim_at {
-            let pause = reclaim_space(engine, &activity);
-            reclaim_at = Instant::now() + pause;
-        }
         let is_narrowing = narrow(engine, &mut narrowing, &activity);
         let quiet_for = activity.quiet_for(engine);
         let applied = engine.state.read().applied;
@@ -126,8 +113,8 @@ fn narrow(engine: &Engine, narrowing: &mut Narrowing, activity: &Activity) -> bo
 fn clean_up(engine: &Engine, leftovers: &mut Leftovers) -> Result<bool, DerivedError> {
     past::expire(engine)?;
     let applied = engine.state.read().applied;
-    cleanup::delete_hidden(engine, applied)?;
-    leftovers.delete_some(engine)
+    let has_hidden = cleanup::delete_hidden(engine, applied)?;
+    Ok(leftovers.delete_some(engine)? || has_hidden)
 }
 
 /// The share of the settings' limits at which a round is due.
@@ -153,7 +140,7 @@ impl RoundSize {
 }
 
 /// Whether somebody has asked for a round beyond `applied`.
-fn is_wanted(engine: &Engine, applied: Lsn) -> bool {
+pub fn is_wanted(engine: &Engine, applied: Lsn) -> bool {
     engine.store_demand.through() > applied
 }
 
@@ -165,7 +152,7 @@ fn rest_of_pause(engine: &Engine, is_wanted: bool) -> Option<Duration> {
     rest.filter(|_| !is_over)
 }
 
-fn pause_for_attach(engine: &Engine) {
+pub fn pause_for_attach(engine: &Engine) {
     let applied = engine.state.read().applied;
     while let Some(rest) = rest_of_pause(engine, is_wanted(engine, applied)) {
         let is_over = |wanted| rest_of_pause(engine, wanted > applied).is_none();
@@ -191,90 +178,6 @@ fn wait_for_work(engine: &Engine) {
         let is_awake =
             |wanted| wanted > applied || engine.is_stopping() || *engine.permitted_share.lock() != permitted;
         engine.store_demand.sleep(longest, is_awake);
-    }
-}
-
-/// Lets the store free some space between two rounds. Returns how long to wait before the next time.
-fn reclaim_space(engine: &Engine, activity: &Activity) -> Duration {
-    let started = Instant::now();
-    match engine.store.reclaim_space() {
-        Ok(true) if activity.is_busy(engine) => started.elapsed() * engine.settings.rest_factor,
-        Ok(true) => Duration::ZERO,
-        Ok(false) => RECLAIM_INTERVAL,
-        Err(error) => {
-            engine.set_failure(BackgroundWork::Coalescing, &error.into());
-            RECLAIM_RETRY_PAUSE
-        }
-    }
-}
-
-/// The last known SCL, and when it last changed.
-struct Activity(Mutex<(Lsn, Instant)>);
-
-impl Default for Activity {
-    fn default() -> Self {
-        Activity(Mutex::new((Lsn::INVALID, Instant::now())))
-    }
-}
-
-impl Activity {
-    /// Returns how long ago the last records arrived.
-    fn quiet_for(&self, engine: &Engine) -> Duration {
-        let scl = engine.view.borrow().scl;
-        let mut seen = self.0.lock();
-        if scl != seen.0 {
-            *seen = (scl, Instant::now());
-        }
-        seen.1.elapsed()
-    }
-
-    /// Whether the foreground is busy and the background work can wait.
-    fn is_busy(&self, engine: &Engine) -> bool {
-        if self.quiet_for(engine) >= BUSY_WITHIN {
-            return false;
-        }
-        let applied = engine.state.read().applied;
-        let is_short = engine.is_memory_short.load(Ordering::Acquire);
-        // Large records need little memory in the index, so memory alone does not limit the log on the disk.
-        let is_overdue = engine.persistable().bytes_since(applied) >= engine.settings.overdue_wal_bytes();
-        !is_short && !is_wanted(engine, applied) && !is_overdue
-    }
-}
-
-/// Lets a thread work and rest in turn.
-///
-/// Whatever its priority, a thread that gets a processor keeps it for a time slice, which is longer than a commit. So it gives the
-/// processor up by itself.
-struct DutyCycle<'a> {
-    engine: &'a Engine,
-    activity: &'a Activity,
-    working_since: Instant,
-}
-
-impl<'a> DutyCycle<'a> {
-    fn begin(engine: &'a Engine, activity: &'a Activity) -> DutyCycle<'a> {
-        DutyCycle {
-            engine,
-            activity,
-            working_since: Instant::now(),
-        }
-    }
-
-    fn rest_if_due(&mut self) {
-        if self.working_since.elapsed() >= WORK_BETWEEN_RESTS {
-            self.rest();
-        }
-    }
-
-    /// Leaves the machine to the foreground for a while if that is busy.
-    fn rest(&mut self) {
-        let is_busy = self.activity.is_busy(self.engine);
-        self.engine.store.set_incremental_writeback(is_busy);
-        if is_busy {
-            Counters::add(&self.engine.counters.round_rests, 1);
-            std::thread::sleep(self.working_since.elapsed() * self.engine.settings.rest_factor);
-        }
-        self.working_since = Instant::now();
     }
 }
 
@@ -322,7 +225,7 @@ fn round(engine: &Arc<Engine>, target: Mark, activity: &Activity) -> Result<(), 
             return Err(DerivedError::Stopping);
         }
         let mut duty_cycle = DutyCycle::begin(engine, activity);
-        let superseded = write_images(engine, &pending, portion, target.lsn, scratch, &mut || {
+        let superseded = write_pages(engine, &pending, portion, target.lsn, scratch, &mut || {
             duty_cycle.rest_if_due();
         })?;
         duty_cycle.rest();
@@ -407,114 +310,6 @@ fn portions(pages: Vec<PendingPage>, pages_per_portion: usize, threads: usize) -
     }
     let cold = cold.chunks(pages_per_portion).map(<[_]>::to_vec);
     portions.into_iter().map(|(_, pages)| pages).chain(cold).collect()
-}
-
-/// Performs step 1 for a portion of the pages. Returns the versions that the new images replace. Calls `after_step` as
-/// [`build`] does, and after each image.
-fn write_images(
-    engine: &Engine,
-    pending: &Pending,
-    portion: &Portion,
-    target: Lsn,
-    scratch: &mut Scratch,
-    after_step: &mut impl FnMut(),
-) -> Result<Vec<VersionKey>, DerivedError> {
-    let (plan, held, held_plans, in_past, view) = {
-        let state = engine.state.read();
-        let held = state.pins.positions();
-        let held_plans = plans_of_held(&state, &held, &portion.keys, target);
-        let plan = state.plan_portion(pending, portion, target);
-        // A past round deletes the versions that its own images have replaced.
-        let in_past = state.oldest_pages() + 1..=state.applied;
-        (plan, held, held_plans, in_past, engine.store.view())
-    };
-    let mut superseded = Vec::new();
-    let mut batch = StoreBatch::default();
-    // Versions that only readers at old positions see.
-    let mut for_held: BTreeSet<(PageKey, Lsn)> = BTreeSet::new();
-    for plan in held_plans {
-        let built = build(
-            &plan,
-            view.as_ref(),
-            engine.log.as_ref(),
-            engine.facts().pg_major,
-            scratch,
-            after_step,
-        )?;
-        for (page, built) in plan.pages.iter().zip(built) {
-            if let Some(version) = built.version.filter(|_| built.has_records)
-                && for_held.insert((page.key, version))
-            {
-                batch.put(Space::Pages, &page.key.to_bytes(), version, built.page.to_bytes());
-            }
-            scratch.give_back(built.page);
-        }
-    }
-    let built = build(
-        &plan,
-        view.as_ref(),
-        engine.log.as_ref(),
-        engine.facts().pg_major,
-        scratch,
-        after_step,
-    )?;
-    // Pages that were dropped after their records have no records left in the plan.
-    let changed = portion
-        .keys
-        .iter()
-        .zip(built)
-        .filter(|(_, built)| built.has_records);
-    for (key, built) in changed {
-        engine.unbuildable.note(*key, &built);
-        let Some(version) = built.version else {
-            continue;
-        };
-        let page = key;
-        let key = key.to_bytes();
-        let all = MetaRange::of_key(&key);
-        let mut older: BTreeSet<Lsn> = BTreeSet::new();
-        for stored in view.versions(Space::Pages, &all.from, &all.to) {
-            older.insert(stored?.lsn);
-        }
-        older.extend(
-            for_held
-                .range((*page, Lsn::INVALID)..=(*page, Lsn::MAX))
-                .map(|(_, lsn)| *lsn),
-        );
-        let mut until = version;
-        for lsn in older.range(..version).rev() {
-            if held.sees(*lsn, until) {
-                // Count each kept version once. In the next round, another version is between it and the newest one.
-                let is_news = until == version || for_held.contains(&(*page, *lsn));
-                Counters::add(&engine.counters.images_held, u64::from(is_news));
-            } else if !in_past.contains(&until) {
-                superseded.push(VersionKey {
-                    key: key.to_vec(),
-                    lsn: *lsn,
-                });
-            }
-            until = *lsn;
-        }
-        batch.put(Space::Pages, &key, version, built.page.to_bytes());
-        scratch.give_back(built.page);
-        Counters::add(&engine.counters.images_written, 1);
-        after_step();
-    }
-    let applied = engine.state.read().applied;
-    let is_paused = || rest_of_pause(engine, is_wanted(engine, applied)).is_some();
-    engine.store.commit_with_pauses(batch, &is_paused)?;
-    Ok(superseded)
-}
-
-/// Returns a plan for each pinned position between the persisted state and `target`. It covers those of the pages that
-/// records have changed by then.
-fn plans_of_held(state: &State, held: &PinnedPositions, keys: &[PageKey], target: Lsn) -> Vec<Plan> {
-    let plan = |at: Lsn| {
-        let has_records = |key: &&PageKey| !state.index.records(key, state.applied + 1..=at).is_empty();
-        let keys: Vec<PageKey> = keys.iter().filter(has_records).copied().collect();
-        state.plan(&keys, at)
-    };
-    held.between(state.applied, target).map(plan).collect()
 }
 
 /// Performs step 2. Returns the new version of each changed metadata item, by stored key and LSN.

@@ -16,6 +16,7 @@ use super::cleanup::{fork_pages, parse_page_key};
 use super::coalesce::{put_applied, put_reset};
 use crate::derived::engine::Engine;
 use crate::derived::error::DerivedError;
+use crate::derived::pages::chain::without_chain;
 use crate::derived::state::marks::Mark;
 use crate::derived::state::meta_key::{MetaKey, MetaRange, encode_value};
 use crate::derived::state::resets::{Dropped, Resets};
@@ -206,22 +207,27 @@ impl Copy<'_> {
             if let Some(previous) = newest.replace((key, version.lsn, image))
                 && previous.0 != key
             {
-                self.page(previous, blocks, &mut batch);
+                self.page(previous, blocks, &mut batch)?;
             }
             if batch.bytes() >= COPIED_BYTES_PER_BATCH {
                 self.engine.store.commit(std::mem::take(&mut batch))?;
             }
         }
         if let Some(newest) = newest {
-            self.page(newest, blocks, &mut batch);
+            self.page(newest, blocks, &mut batch)?;
         }
         self.engine.store.commit(batch)?;
         Ok(())
     }
 
-    fn page(&self, (key, lsn, image): (PageKey, Lsn, Bytes), blocks: u32, batch: &mut StoreBatch) {
+    fn page(
+        &self,
+        (key, lsn, image): (PageKey, Lsn, Bytes),
+        blocks: u32,
+        batch: &mut StoreBatch,
+    ) -> Result<(), DerivedError> {
         let PageKey::Relation { rel: fork, block } = key else {
-            return;
+            return Ok(());
         };
         let hidden = self.resets.hidden_page(&key, self.at);
         if block < blocks && lsn >= hidden && self.engine.share().holds(&key) {
@@ -229,8 +235,14 @@ impl Copy<'_> {
                 rel: self.target(fork),
                 block,
             };
-            batch.put(Space::Pages, &copy.to_bytes(), self.at, image);
+            batch.put(
+                Space::Pages,
+                &copy.to_bytes(),
+                self.at,
+                without_chain(key, image, self.view)?,
+            );
         }
+        Ok(())
     }
 
     fn files(&self, last: &mut StoreBatch) -> Result<(), DerivedError> {

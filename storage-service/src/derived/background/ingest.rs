@@ -52,7 +52,7 @@ pub fn run(engine: &Arc<Engine>) {
                 let waiting_since = Instant::now();
                 wait_for_log(engine, &mut view);
                 if waiting_since.elapsed() >= engine.settings.clock.idle_settings().after / 2 {
-                    // The coalescing thread may have found the node idle.
+                    // The coalescing thread may have found the segment idle.
                     engine.store_demand.wake();
                 }
                 gather(engine, if is_much { SHORT_GATHERING } else { LONG_GATHERING });

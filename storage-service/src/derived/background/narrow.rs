@@ -94,7 +94,7 @@ impl Narrowing {
                 }
             },
             Stage::Reclaiming => {
-                if !engine.store.reclaim_space()? {
+                if !super::reclaim::step(engine, &mut || {})? {
                     self.persist(engine, share, false)?;
                     self.stage = Stage::Done;
                     tracing::info!(%share, "the pages outside the share are deleted");

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use types::{BLOCK_SIZE, Lsn, PgMajor};
 use wal::{Page, Record, WalError};
 
+use super::chain::{Chain, redo};
 use super::stored_page::StoredPage;
 use crate::derived::error::DerivedError;
 use crate::derived::record_log::RecordLog;
@@ -98,7 +99,13 @@ pub fn build(
         .flat_map(|pages| newest_images(plan, pages, view));
     for (page, seen) in pages() {
         let base = match needs_base(seen) {
-            true => find_base(plan, page, images.next().expect("one for each page"), scratch)?,
+            true => find_base(
+                plan,
+                page,
+                images.next().expect("one for each page"),
+                view,
+                scratch,
+            )?,
             false => (StoredPage::Zeros, None),
         };
         let (work, behind) = UnfinishedPage::begin(base, seen, scratch);
@@ -156,13 +163,7 @@ impl UnfinishedPage {
             return; // it is broken already
         };
         let key = &plan.pages[planned.page as usize].key;
-        let applied = record
-            .map_err(|refusal| format!("{key}: {refusal}"))
-            .and_then(|record| {
-                let context = plan.contexts.at(record.start);
-                wal::apply(record, key, page, &context)
-                    .map_err(|error| format!("{error} [{}/{}]", record.rmgr, record.kind_name()))
-            });
+        let applied = redo(record, key, page, &plan.contexts.at(planned.entry.start));
         if let Err(why) = applied {
             // No later record sets the whole page.
             self.page = StoredPage::Unbuildable(why);
@@ -198,10 +199,10 @@ pub fn compressed_images(plan: &Plan, view: &dyn StoreView) -> Vec<Option<Bytes>
     unchanged.into_iter().map(image_of).collect()
 }
 
-type Image = Result<Option<(Lsn, Bytes)>, StoreError>;
+pub type Image = Result<Option<(Lsn, Bytes)>, StoreError>;
 
 /// Returns the newest stored image of each page. After a failure, it looks for each by itself, to find out which are affected.
-fn newest_images(plan: &Plan, pages: &[&PlannedPage], view: &dyn StoreView) -> Vec<Image> {
+pub fn newest_images(plan: &Plan, pages: &[&PlannedPage], view: &dyn StoreView) -> Vec<Image> {
     let at = plan.unchanged_until.unwrap_or(plan.at);
     let keys: Vec<_> = pages.iter().map(|page| page.key.to_bytes()).collect();
     let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
@@ -214,11 +215,12 @@ fn newest_images(plan: &Plan, pages: &[&PlannedPage], view: &dyn StoreView) -> V
     }
 }
 
-/// Returns the newest image that can serve as the base, or zeros.
+/// Returns the page of the newest stored version, if that can serve as the base, or zeros.
 fn find_base(
     plan: &Plan,
     planned: &PlannedPage,
     newest: Image,
+    view: &dyn StoreView,
     scratch: &mut Scratch,
 ) -> Result<(StoredPage, Option<Lsn>), DerivedError> {
     let newest_of = plan.unchanged_until.unwrap_or(plan.at);
@@ -244,6 +246,9 @@ fn find_base(
             asked: plan.at,
             floor: newest_of,
         });
+    }
+    if let Some(chain) = Chain::parse(&bytes) {
+        return Ok((chain.build(planned.key, view, scratch.page())?, Some(lsn)));
     }
     let page = StoredPage::from_bytes(&bytes, scratch.page()).unwrap_or_else(|error| {
         tracing::error!(key = %planned.key, %lsn, %error, "a stored page is damaged");

@@ -1,6 +1,7 @@
 //! Pages as of an LSN: from an image and the records after it.
 
 pub mod build_page;
+pub mod chain;
 pub mod read_pages;
 pub mod stored_page;
 pub mod take_copy;

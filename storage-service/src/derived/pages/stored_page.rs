@@ -30,6 +30,8 @@ const KIND_IMAGE: u8 = 1;
 const KIND_ZEROS: u8 = 2;
 const KIND_UNBUILDABLE: u8 = 3;
 const KIND_COMPRESSED: u8 = 4;
+/// See [`super::chain`].
+pub(super) const KIND_CHAIN: u8 = 5;
 const IMAGE_HEADER_BYTES: usize = 5;
 /// The acceleration of `LZ4_compress_fast`. A higher one skips more of the bytes that do not compress, and misses more matches.
 const LZ4_ACCELERATION: i32 = 4;
@@ -68,6 +70,11 @@ impl StoredPage {
             StoredPage::Zeros => Bytes::from_static(&[KIND_ZEROS]),
             StoredPage::Unbuildable(why) => [&[KIND_UNBUILDABLE], why.as_bytes()].concat().into(),
         }
+    }
+
+    /// Whether this is the stored form of an image.
+    pub fn is_image(stored: &[u8]) -> bool {
+        matches!(stored.first(), Some(&(KIND_IMAGE | KIND_COMPRESSED)))
     }
 
     /// Returns the stored form of a compressed image without its first byte, and `None` for any other.

@@ -77,13 +77,14 @@ impl OpenSnapshot {
     }
 
     /// Deletes the versions above `lsn`, which is at or above the persisted position. A round that was under way has written
-    /// them, and a clone's own log would reach their LSNs with other records. This reads all keys.
+    /// them, and a clone's own log would reach their LSNs with other records. If there may be any, this reads all keys.
     ///
     /// # Errors
     /// The store fails.
     pub fn delete_above(&self, lsn: Lsn) -> Result<(), DerivedError> {
         let view = self.0.view();
-        for space in [Space::Pages, Space::Meta] {
+        let pages = (self.0.highest_page_lsn() > lsn).then_some(Space::Pages);
+        for space in pages.into_iter().chain([Space::Meta]) {
             let (mut batch, mut deleted) = (StoreBatch::default(), 0_usize);
             for version in view.versions(space, &[], END_OF_KEYS) {
                 let version = version?;

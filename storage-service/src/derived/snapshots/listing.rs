@@ -13,12 +13,14 @@ use uuid::Uuid;
 use super::Snapshot;
 
 /// The engine whose files a snapshot consists of, and the form of the pages in them.
-const FORMAT: &str = "fjall 3, lz4";
-/// The same with the pages of one share only. A program that does not know shares would read the others as zeros.
-const FORMAT_OF_SHARE: &str = "fjall 3, lz4, share";
-/// The formats that can be read.
-pub const FORMATS: [&str; 3] = [FORMAT, "fjall 3", FORMAT_OF_SHARE];
+const FORMAT: &str = "lsm-tree 3, blobs, lz4";
+/// The formats of releases up to 0.2.0, which can be read too.
+pub const FORMATS: [&str; 3] = ["fjall 3, lz4", "fjall 3", "fjall 3, lz4, share"];
 const MAX_PATH_BYTES: usize = 128;
+
+pub(crate) fn is_known_format(format: &str) -> bool {
+    format == FORMAT || FORMATS.contains(&format)
+}
 
 /// The description of a snapshot for a peer that copies it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -60,10 +62,7 @@ impl SnapshotListing {
         }
         Ok(SnapshotListing {
             id,
-            format: match snapshot.base.share.is_whole() {
-                true => FORMAT.to_owned(),
-                false => FORMAT_OF_SHARE.to_owned(),
-            },
+            format: FORMAT.to_owned(),
             applied: snapshot.applied,
             files,
         })
@@ -80,7 +79,7 @@ impl SnapshotListing {
 
     /// Checks a listing from a peer: the format is known, and each path occurs once and stays inside the store.
     pub(super) fn check(&self) -> io::Result<()> {
-        if !FORMATS.contains(&self.format.as_str()) {
+        if !is_known_format(&self.format) {
             return Err(io::Error::other(format!(
                 "unknown format {:?}: expected {FORMAT:?}",
                 self.format

@@ -23,8 +23,10 @@ use std::{fs, io};
 pub use fork::OpenSnapshot;
 pub(super) use lend::LentSnapshots;
 pub use lend::{LentSnapshot, MAX_SNAPSHOTS};
+pub(crate) use listing::is_known_format;
 pub use listing::{FORMATS as SNAPSHOT_FORMATS, ListedFile, SnapshotListing};
 pub use make::Snapshot;
+pub(super) use receive::INCOMING;
 pub use receive::{CopyProgress, IncomingSnapshot};
 pub use share::Siblings;
 

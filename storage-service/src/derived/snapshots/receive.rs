@@ -25,7 +25,7 @@ use crate::derived::engine::open_store;
 use crate::derived::{Derived, DerivedError};
 use crate::disk::{Disk, RealDisk, Room};
 
-pub(super) const INCOMING: &str = "incoming";
+pub const INCOMING: &str = "incoming";
 const LISTING: &str = "snapshot.json";
 const PART: &str = "part";
 pub(super) const STORE: &str = "store";

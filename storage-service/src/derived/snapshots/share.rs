@@ -40,6 +40,11 @@ impl Siblings {
         }
     }
 
+    /// Returns the directory of the segment itself.
+    pub(crate) fn own_directory(&self) -> &Path {
+        &self.own
+    }
+
     pub(crate) fn are_any(&self) -> bool {
         self.segments().next().is_some()
     }

@@ -5,22 +5,18 @@
 //! close in order, including all that were made before a [`PageStore::flush`] of the space. A view sees a single moment. The store
 //! knows neither what its values mean nor which versions may still be requested.
 
-mod fjall_cache;
-mod fjall_garbage;
-mod fjall_snapshot;
-mod fjall_store;
-mod fjall_writeback;
+mod disk;
 mod memory_store;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use types::Lsn;
 
-pub(crate) use fjall_cache::SharedCache;
-pub(crate) use fjall_snapshot::is_immutable;
-pub(crate) use fjall_store::newer_store_format;
-pub use fjall_store::{FjallSettings, FjallStore};
+pub use disk::{FjallSettings, FjallStore};
+pub(crate) use disk::{
+    SharedCache, blob_identity, has_format_3, is_immutable, is_store, newer_store_format, write_format_3,
+};
 pub use memory_store::{MemoryStore, MemoryStores};
 
 /// The two kinds of keys, which are stored separately because their values differ in size.
@@ -147,8 +143,7 @@ pub trait PageStore: Send + Sync + 'static {
     /// The engine failed.
     fn commit(&self, batch: StoreBatch) -> Result<(), StoreError>;
 
-    /// Like [`PageStore::commit`], but writes full buffers out by itself if it can. It interrupts that work while `is_paused`,
-    /// unless another kind of commit, a flush or a snapshot is in progress. `is_paused` must not wait for any user of the store.
+    /// Like [`PageStore::commit`]. An engine whose commits take long may interrupt them while `is_paused`. None of these here does.
     ///
     /// # Errors
     /// The engine failed.
@@ -156,7 +151,7 @@ pub trait PageStore: Send + Sync + 'static {
         self.commit(batch)
     }
 
-    /// Like [`PageStore::commit`], and faster, for a store that is discarded if the machine stops before the next flush.
+    /// Like [`PageStore::commit`], for a store that is discarded if the machine stops before the next flush.
     ///
     /// # Errors
     /// The engine failed.
@@ -182,6 +177,26 @@ pub trait PageStore: Send + Sync + 'static {
     /// # Errors
     /// The engine failed.
     fn reclaim_space(&self) -> Result<bool, StoreError>;
+
+    /// Like [`PageStore::reclaim_space`], for a store whose `snapshots` will expire. Files that only these directories share are
+    /// rewritten too. `rest` is called often, and may sleep.
+    ///
+    /// # Errors
+    /// The engine failed.
+    #[doc(hidden)]
+    fn reclaim_space_beside(
+        &self,
+        _snapshots: &dyn Fn() -> Vec<PathBuf>,
+        _rest: &mut dyn FnMut(),
+    ) -> Result<bool, StoreError> {
+        self.reclaim_space()
+    }
+
+    /// Returns an LSN that no version of a page is above.
+    #[doc(hidden)]
+    fn highest_page_lsn(&self) -> Lsn {
+        Lsn::MAX
+    }
 
     /// Sets whether files reach the disk in small pieces. That takes longer, but hardly delays the appends to a log on the same disk.
     fn set_incremental_writeback(&self, is_incremental: bool);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use archive::ArchiveError;
 
-use super::{INTERVAL, Member};
+use super::Member;
 
 /// How often to check an archive that grows.
 const CHECK_INTERVAL: Duration = Duration::from_mins(10);
@@ -17,7 +17,7 @@ impl Member {
     pub(in crate::node) async fn check_access(self) {
         let (mut seen, mut next_check) = (self.summary(), Instant::now());
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            self.tick().await;
             let before = std::mem::replace(&mut seen, self.summary());
             let has_failed = {
                 let state = self.archiver.state.lock();

@@ -4,6 +4,7 @@
 //! * `watch`: the lag, the exchange of reports with the peers, and the file that remembers them
 //! * `wal`, `snapshots`: the uploads, which do not wait for each other
 //! * `shares`: with shares, a voter uploads the WAL, and the holders of each share have a turn of their own for its snapshots
+//! * `relatives`: a clone's snapshots name the files that its original has in the archive
 //! * `values`: configuration and statistics, which go with the WAL
 //! * `access`: whether this member sees the same archive
 //!
@@ -12,6 +13,7 @@
 
 mod access;
 mod options;
+mod relatives;
 mod shares;
 mod snapshots;
 mod turn;
@@ -34,6 +36,7 @@ use parking_lot::Mutex;
 use types::{ArchiveReport, ArchiveSummary, Lsn, ShareListing, VolumeName};
 
 pub use options::ArchiveOptions;
+pub(super) use relatives::clone_id;
 
 use super::NodeConfig;
 use crate::derived::Derived;
@@ -218,6 +221,11 @@ impl Member {
             });
         }
         resume_unwind(panic);
+    }
+
+    /// Sleeps until it is time to check for work.
+    async fn tick(&self) {
+        self.segment.clock().tick(INTERVAL).await;
     }
 
     fn identity(&self) -> io::Result<Identity> {

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use archive::Timestamp;
 use types::{ArchiveReport, ArchivedSnapshot, Lsn, Membership, SegmentId, Share};
 
-use super::snapshots::TURN_PATIENCE;
 use super::{Member, State, durable_end, turn};
 
 /// How long the first snapshot after a split waits for a round that passes the split.
@@ -126,7 +125,7 @@ impl Member {
         let is_first = self.segment.membership().is_some_and(|membership| {
             turn::order_of_share(&membership, share).first() == Some(&self.segment.id())
         });
-        (is_first || turn_since.elapsed() >= TURN_PATIENCE.min(period))
+        (is_first || self.has_waited_for_last_uploader(turn_since))
             && (!share.covers(last.share)
                 || (applied > last.lsn && (age >= period || self.has_long_log_since(last.lsn))))
     }

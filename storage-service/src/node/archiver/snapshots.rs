@@ -9,16 +9,21 @@ use tokio::task::block_in_place;
 use types::Lsn;
 use uuid::Uuid;
 
+use super::relatives::{file_identity, upload_lock};
 use super::{INTERVAL, Member};
 use crate::derived::remove_directory;
 use crate::log::DiskPressure;
 
-/// How long a member has the turn before it uploads a snapshot that can wait. Its first one consists of all its files.
-pub(super) const TURN_PATIENCE: Duration = Duration::from_mins(10);
+/// How long a member has the turn before it uploads a snapshot that can wait. Its first one may consist of all its files.
+const TURN_PATIENCE: Duration = Duration::from_mins(10);
+/// With a larger store, it waits as long as all files would take at this rate.
+const ASSUMED_BYTES_PER_SECOND: u64 = 50 << 20;
 /// How often to list an archive that grows. That shows verifications, and objects that have been lost.
 const LISTING_INTERVAL: Duration = Duration::from_hours(1);
 /// The least log that is a reason for a snapshot before its time.
 const MIN_LOG_BYTES: u64 = 256 << 20;
+/// The log that is such a reason, however large the store is.
+const MAX_LOG_BYTES: u64 = 16 << 30;
 /// The longest pause after a failure. Each attempt lists the archive.
 const MAX_RETRY_PAUSE: Duration = Duration::from_mins(1);
 /// How long to keep a snapshot whose upload fails. It keeps blocks on the disk.
@@ -40,7 +45,10 @@ impl Member {
         self.archiver.state.lock().is_uploading_snapshot = false;
         let (mut pause, mut listed_at, mut archived) = (INTERVAL, Instant::now(), self.archived_lsn());
         loop {
-            tokio::time::sleep(pause).await;
+            match pause == INTERVAL {
+                true => self.tick().await,
+                false => tokio::time::sleep(pause).await,
+            }
             let has_grown = std::mem::replace(&mut archived, self.archived_lsn()) < archived;
             let has_turn = self.archiver.state.lock().turn_since.is_some();
             let is_listing_due = has_turn && has_grown && listed_at.elapsed() >= LISTING_INTERVAL;
@@ -87,22 +95,39 @@ impl Member {
         // After a backlog, the WAL comes first.
         if applied <= last
             || summary.archived_lsn < applied
-            || !(turn_since.elapsed() >= TURN_PATIENCE.min(period) || is_first())
+            || !(is_first() || self.has_waited_for_last_uploader(turn_since))
         {
             return false;
         }
         age >= period || self.has_long_log_since(last)
     }
 
-    /// Whether a restore would replay more log than a new snapshot has bytes.
+    pub(super) fn has_waited_for_last_uploader(&self, turn_since: Instant) -> bool {
+        let upload = Duration::from_secs(self.store_bytes() / ASSUMED_BYTES_PER_SECOND);
+        turn_since.elapsed()
+            >= TURN_PATIENCE
+                .max(upload)
+                .min(self.archiver.settings.snapshot_period)
+    }
+
+    /// Whether a restore would replay more log than a new snapshot has bytes, or very much.
     pub(super) fn has_long_log_since(&self, snapshot: Lsn) -> bool {
         let log_bytes = self.derived.applied_lsn().bytes_since(snapshot);
-        log_bytes >= MIN_LOG_BYTES && log_bytes >= block_in_place(|| self.derived.stats()).store_bytes
+        log_bytes >= MIN_LOG_BYTES && log_bytes >= self.store_bytes().min(MAX_LOG_BYTES)
+    }
+
+    fn store_bytes(&self) -> u64 {
+        block_in_place(|| self.derived.stats()).store_bytes
     }
 
     /// Lists the archive, and uploads a snapshot if one is due after that.
     async fn archive_snapshot(&self) -> Result<(), ArchiveError> {
         let archive = self.refresh().await?;
+        let lock = upload_lock(archive.identity.base);
+        let turn = match archive.may_borrow() && self.summary().snapshot_lsn.is_none() {
+            true => Some(lock.lock().await),
+            false => lock.try_lock().ok(),
+        };
         if !self.is_snapshot_due() {
             return Ok(());
         }
@@ -111,7 +136,7 @@ impl Member {
             uploaded = self.upload(&archive, &links) => uploaded,
             () = self.disk_is_full() => Err(io::Error::other("the disk is too full to keep a snapshot for its upload").into()),
         };
-        block_in_place(|| drop(links));
+        block_in_place(|| drop((links, turn)));
         let is_complete = uploaded? == Uploaded::Complete;
         let expired = if is_complete {
             self.archiver.state.lock().shares.due = None;
@@ -154,6 +179,7 @@ impl Member {
         let paths = listing.files.into_iter().map(|file| file.path).collect();
         let mut local =
             block_in_place(|| LocalSnapshot::new(&links.0, paths, self.segment.id(), name, listing.format))?;
+        block_in_place(|| local.identify(|path| file_identity(self.segment.id(), path)))?;
         let (made, mut pause, mut failing_since) = (Timestamp::now(), INTERVAL, Instant::now());
         loop {
             let before = local.sent_pieces();

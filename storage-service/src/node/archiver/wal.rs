@@ -26,7 +26,7 @@ impl Member {
         let (mut pause, mut values) = (INTERVAL, self.note_values());
         loop {
             if !self.are_values_due(&values) && !self.is_wal_due() {
-                tokio::time::sleep(INTERVAL).await;
+                self.tick().await;
                 continue;
             }
             self.archiver.state.lock().busy_since = Some(Instant::now());

@@ -7,7 +7,7 @@ use tokio::task::block_in_place;
 use types::ArchiveReport;
 
 use super::shares::ShareState;
-use super::{DRILL_FILE, INTERVAL, Member, REPORT_FILE, State, durable_end, turn};
+use super::{DRILL_FILE, Member, REPORT_FILE, State, durable_end, turn};
 use crate::disk::{Disk, RealDisk};
 use crate::segment::REPORT_LIFE;
 
@@ -41,7 +41,12 @@ impl Member {
             }
             let is_fit = to_reach.1.elapsed() < CATCH_UP_PATIENCE && self.has_log_and_pages();
             fit_since = is_fit.then(|| fit_since.unwrap_or_else(Instant::now));
+            let before = self.segment.archive.own();
             let report = self.update_report(fit_since);
+            let has_work = self.archiver.has_work(durable_end(&self.segment)) || report.problem.is_some();
+            if has_work || before.as_ref() != Some(&report) {
+                self.segment.clock().note_activity();
+            }
             // A new archive must be known after a restart without its mount.
             if (saved_at.elapsed() >= SAVE_INTERVAL || saved_id != report.summary.archive_id)
                 && !self.archiver.state.lock().is_saved()
@@ -60,7 +65,7 @@ impl Member {
                     Err(error) => tracing::debug!(%error, "could not save the report on the archive"),
                 }
             }
-            tokio::time::sleep(INTERVAL).await;
+            self.tick().await;
         }
         *self.archiver.state.lock() = State::default();
         while block_in_place(|| RealDisk.replace(&self.archiver.dir.join(DRILL_FILE), &[])).is_err() {

@@ -178,9 +178,17 @@ impl Segments {
         label: &VolumeLabel,
         fill: impl FnOnce(&Path, SegmentId) -> io::Result<()>,
     ) -> Result<SegmentId, NoAnswer> {
+        self.add_as(SegmentId::random(), label, fill)
+    }
+
+    pub(super) fn add_as(
+        &self,
+        segment: SegmentId,
+        label: &VolumeLabel,
+        fill: impl FnOnce(&Path, SegmentId) -> io::Result<()>,
+    ) -> Result<SegmentId, NoAnswer> {
         self.check_running()?;
         self.check_descriptors()?;
-        let segment = SegmentId::random();
         let temporary = self.dir.temporary(segment);
         let create = || {
             self.disk().create_dir_all(&temporary)?;

@@ -17,7 +17,7 @@ use types::{Lsn, SegmentId};
 use super::Segments;
 use crate::derived::{DerivedError, OpenSnapshot, Snapshot, remove_directory};
 use crate::log::DiskPressure;
-use crate::node::archiver::DRILL_FILE;
+use crate::node::archiver::{DRILL_FILE, clone_id};
 use crate::node::{NoAnswer, OpenSegment, VolumeLabel};
 use crate::segment::{Segment, ValueFile};
 
@@ -49,7 +49,7 @@ impl Segments {
         };
         let _whole_log = log.hold(Lsn::INVALID);
         let (mut administration, mut known) = (None, None);
-        let added = self.add(&label, |dir, segment| {
+        let added = self.add_as(clone_id(original.segment.id()), &label, |dir, segment| {
             let (offer, snapshot) = make_offer(original, request.until, dir, segment)?;
             let fork = agree(&offer)?;
             let assignment = Assignment {

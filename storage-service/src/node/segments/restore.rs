@@ -30,7 +30,7 @@ use types::{Lsn, Membership, SegmentId, Share, VolumeId};
 
 use super::restore_log::RestoredLog;
 use super::{Entry, Segments};
-use crate::derived::{DerivedError, OpenSnapshot, SNAPSHOT_FORMATS};
+use crate::derived::{DerivedError, OpenSnapshot, is_known_format};
 use crate::node::archiver::DRILL_FILE;
 use crate::node::{NoAnswer, VolumeLabel};
 use crate::segment::{Segment, ValueFile};
@@ -92,7 +92,7 @@ impl Segments {
         self.check_absent(request.volume)?;
         let archive = self.open_archive(request).await?;
         let manifest = archive.manifest(snapshot).await.map_err(failed)?;
-        if !SNAPSHOT_FORMATS.contains(&manifest.format.as_str()) {
+        if !is_known_format(&manifest.format) {
             return Err(self.refuse(
                 Refusal::Damaged,
                 &format!(

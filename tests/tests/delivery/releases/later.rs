@@ -51,9 +51,7 @@ fn make_newer(segment: &Path, part: Part) -> (PathBuf, Vec<u8>) {
         Part::PageStore => (vec![3], None),
     };
     let mut bytes = original.clone();
-    // The metadata's next formats are in use, for shares and followers.
-    let step = if matches!(part, Part::Metadata) { 100 } else { 1 };
-    formats_at.into_iter().for_each(|at| bytes[at] += step);
+    formats_at.into_iter().for_each(|at| bytes[at] += 1);
     if let Some(at) = checksum_at {
         let checksum = crc32c::crc32c(&bytes[..at]);
         bytes[at..at + 4].copy_from_slice(&checksum.to_le_bytes());

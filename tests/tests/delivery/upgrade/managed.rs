@@ -97,6 +97,9 @@ impl Deployment {
         self.service.cluster.install(to);
         for node in 0..6 {
             self.service.cluster.stop_node(node);
+            if to.ours != Binaries::locate().ours {
+                self.service.cluster.downgrade_node(node);
+            }
             self.wait_for_clients(load);
             self.service.cluster.start_node(node);
             self.wait_until_ok("copies");

@@ -93,6 +93,9 @@ impl Deployment {
         self.cluster.install(to);
         for node in 0..6 {
             self.cluster.stop_node(node);
+            if to.ours != Binaries::locate().ours {
+                self.cluster.downgrade_node(node);
+            }
             load.wait_for_progress(COMMITS, PATIENCE);
             self.cluster.start_node(node);
             wait_until_healed(&self.cluster.server, &[]);

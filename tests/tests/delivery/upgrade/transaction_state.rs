@@ -42,6 +42,7 @@ fn an_older_server_keeps_no_placeholder_and_older_nodes_fill_them() {
     cluster.install(&old);
     for node in 0..6 {
         cluster.stop_node(node);
+        cluster.downgrade_node(node);
         cluster.start_node(node);
     }
     cluster.install(&new);

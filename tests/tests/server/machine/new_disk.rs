@@ -13,7 +13,7 @@ fn imported_pages(segment: &Path) -> (u64, u64) {
     let root = segment.join("derived");
     let store = root.join(fs::read_to_string(root.join("CURRENT")).expect("a store").trim());
     let entries = |directory| fs::read_dir(directory).into_iter().flatten().flatten();
-    let files = entries(store.join("keyspaces")).flat_map(|keyspace| entries(keyspace.path().join("blobs")));
+    let files = entries(store.join("blobs"));
     let files = files.map(|file| file.metadata().expect("its size"));
     files
         .map(|file| (file.len(), file.ino()))

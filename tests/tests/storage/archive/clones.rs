@@ -114,3 +114,62 @@ fn an_idle_volume_is_cloned_at_a_time_after_its_last_commit_without_backtracking
     let clone = archived.run(&format!("volume clone --no-archive --time {late}"));
     assert_eq!(value(&archived.attach(clone.trim()), "SELECT a FROM t"), "1");
 }
+
+#[test]
+fn clones_share_their_files_in_the_archive_and_are_restored_without_their_relatives() {
+    let folder = folder();
+    let path = folder.path().display().to_string();
+    let mut archived = Archived::start("archive-shared", &path, "--archive-snapshot-seconds 1");
+    execute(
+        &archived.cluster.server,
+        "CREATE TABLE t AS SELECT a, md5(a::text) FROM generate_series(1, 300000) a",
+    );
+    archived.force_round();
+    archived
+        .cluster
+        .server
+        .stop(ShutdownMode::Fast)
+        .expect("pg_ctl stop");
+    let names = ["a", "b", "c", "d", "e"];
+    let clones = names.map(|name| {
+        archived
+            .run(&format!("volume clone --name {name}"))
+            .trim()
+            .to_owned()
+    });
+    names.iter().for_each(|name| archived.wait_for_archive_of(name));
+    let stored = |volume: &str| -> u64 {
+        let pieces = entries(&folder.path().join(volume).join("files"));
+        pieces
+            .iter()
+            .filter_map(|piece| piece.metadata().ok())
+            .map(|piece| piece.len())
+            .sum()
+    };
+    let (original, sizes) = (
+        stored(&archived.volume),
+        clones.each_ref().map(|clone| stored(clone)),
+    );
+    println!("files of the original: {original} bytes; of five clones: {sizes:?}");
+    assert!(sizes.iter().sum::<u64>() < original);
+
+    for volume in clones[..4].iter().chain([&archived.volume]) {
+        archived.run(&format!("--volume {volume} volume delete --yes"));
+        archived.run(&format!("archive delete --from {path} --volume {volume} --yes"));
+    }
+    archived.run("--volume e archive verify");
+    archived.run(&format!("archive list --from {path}"));
+    archived.run("--volume e volume delete --yes");
+    archived.from = format!("--from {path} --volume e");
+    let restored = archived.restore("");
+    assert_eq!(
+        value(&archived.attach(&restored), "SELECT count(DISTINCT md5) FROM t"),
+        "300000"
+    );
+    archived.wait_for_archive_of(&restored);
+    archived.run(&format!(
+        "archive delete --from {path} --volume {} --yes",
+        clones[4]
+    ));
+    archived.run(&format!("--volume {restored} archive verify"));
+}

@@ -49,7 +49,7 @@ fn a_dropped_table_and_a_lost_volume_come_back_from_the_archive() {
     assert_eq!(value(&server, ROWS), "7");
     members::wait_until_healed(&server, &[]);
 
-    // The restored volume has an archive of its own, under its name.
+    // The restored volume has an archive under its name, which shares files with the first.
     archived.from = format!("--from {} --volume before", folder.path().display());
     assert_eq!(value(&archived.attach(&archived.restore("")), ROWS), "50001");
 }
@@ -225,6 +225,7 @@ fn a_restore_continues_where_it_broke_off(archived: &mut Archived, own: &Path) -
     (3..5).for_each(|node| archived.cluster.start_node(node));
     let volume = archived.restore("");
     archived.cluster.start_node(5);
+    permit(0o644, 0o644);
     volume
 }
 

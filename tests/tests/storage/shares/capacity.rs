@@ -27,13 +27,6 @@ fn grow(cluster: &Cluster, end: &mut u32, megabytes: u64) {
     {
         create_parts(&mut client, *end..*end + STEP, ROWS);
         *end += STEP;
-        // Nodes turn their log into pages before they move a database. Otherwise they wait until their disks are nearly full, and
-        // whether a write fails depends on their speed.
-        let tablespace = ["pg_default", "other"][((*end - FIRST_PART) / STEP % 2) as usize];
-        sql::execute(
-            &mut client,
-            &format!("ALTER DATABASE template1 SET TABLESPACE {tablespace}"),
-        );
     }
 }
 
@@ -61,7 +54,6 @@ fn twelve_small_nodes_hold_twice_their_disk() {
     cluster.start_server();
     let mut ledger = prepare(&cluster);
     let mut client = cluster.connect();
-    sql::execute(&mut client, "CREATE TABLESPACE other LOCATION ''");
     let volume = sql::value(&mut client, "SELECT volume FROM quorum.volume");
     let load = start_load(&cluster, &mut ledger);
 
