@@ -26,7 +26,7 @@ type Results = [(&'static str, f64, &'static str); 9];
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     require_free(&bench.root, 16.0)?;
-    let data = bench.template(fill)?;
+    let data = bench.template(|server| fill(server, SCALE))?;
     let conditions = Conditions {
         delay: ZONE_DELAY,
         has_two_copies: true,
@@ -54,7 +54,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
 }
 
 /// Creates pgbench's tables. Its own rows would compress so well that they would fit in a node's memory.
-fn fill(server: &Server) -> Result<()> {
+pub fn fill(server: &Server, scale: u32) -> Result<()> {
     let initialize = |steps| {
         capture(Command::new(server.binaries.postgres("pgbench")).args([
             "--initialize",
@@ -67,10 +67,10 @@ fn fill(server: &Server) -> Result<()> {
     psql(
         server,
         &format!(
-            "TRUNCATE pgbench_accounts; INSERT INTO pgbench_branches SELECT generate_series(1, {SCALE}), 0; \
-             INSERT INTO pgbench_tellers SELECT g, (g + 9) / 10, 0 FROM generate_series(1, 10 * {SCALE}) g; \
+            "TRUNCATE pgbench_accounts; INSERT INTO pgbench_branches SELECT generate_series(1, {scale}), 0; \
+             INSERT INTO pgbench_tellers SELECT g, (g + 9) / 10, 0 FROM generate_series(1, 10 * {scale}) g; \
              INSERT INTO pgbench_accounts SELECT g, (g + 99999) / 100000, 0, encode(sha512(int4send(g)), 'base64')::char(84) \
-             FROM (SELECT generate_series(1, 100000 * {SCALE}) AS g) numbers"
+             FROM (SELECT generate_series(1, 100000 * {scale}) AS g) numbers"
         ),
     )?;
     initialize("p").map(drop)

@@ -51,6 +51,7 @@ mod shares;
 mod standby;
 mod start;
 mod steady;
+mod terabyte;
 mod training;
 mod transaction_state;
 mod wire;
@@ -150,7 +151,7 @@ pub struct BenchOptions {
     /// Load this much in the benchmarks copy and restart-after-copy, in MB.
     #[arg(long, default_value_t = 600)]
     copy_mb: u32,
-    /// Run the benchmark steady for this many minutes.
+    /// Run the benchmarks steady and terabyte-system for this many minutes.
     #[arg(long, default_value_t = 3)]
     steady_minutes: u32,
     /// Run the benchmark degraded for this many minutes.
@@ -159,6 +160,12 @@ pub struct BenchOptions {
     /// Make a volume of this size in the benchmark large-volume, in GB.
     #[arg(long, default_value_t = 50)]
     large_gb: u32,
+    /// Give the store the keys of a volume of this size in the benchmark terabyte-store, in GB.
+    #[arg(long, default_value_t = 1024, default_value_if("quick", "true", "20"), value_parser = clap::value_parser!(u32).range(1..=16_384))]
+    store_gb: u32,
+    /// Give each machine this much memory in the benchmark terabyte-system, in MB. The data has ten times as much.
+    #[arg(long, default_value_t = 384, default_value_if("quick", "true", "192"), value_parser = clap::value_parser!(u32).range(128..=100_000))]
+    system_mb: u32,
     /// Load this much on each side in the benchmark shares, in MB.
     #[arg(long, default_value_t = 300, default_value_if("quick", "true", "30"), value_parser = clap::value_parser!(u32).range(1..=4000))]
     shares_mb: u32,
@@ -179,9 +186,9 @@ type Benchmark = fn(&Bench<'_>, &mut Figures) -> Result<()>;
 const QUICK: Range<usize> = 1..4;
 const USUAL: Range<usize> = 0..9;
 /// Each of these names stands for all benchmarks that begin with it.
-const GROUPS: [&str; 2] = ["serverless", "workday"];
+const GROUPS: [&str; 3] = ["serverless", "terabyte", "workday"];
 
-const BENCHMARKS: [(&str, Benchmark); 55] = [
+const BENCHMARKS: [(&str, Benchmark); 57] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -239,6 +246,8 @@ const BENCHMARKS: [(&str, Benchmark); 55] = [
     ("workday-warm-up", workday::warm::warm_up),
     ("workday-traffic", workday::warm::traffic),
     ("io-bound", io_bound::run),
+    ("terabyte-store", terabyte::store::run),
+    ("terabyte-system", terabyte::system::run),
 ];
 
 /// Runs the benchmarks.

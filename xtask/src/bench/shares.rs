@@ -26,7 +26,7 @@ const ROW_BYTES: u32 = 132;
 /// Peak disk space for each byte of the tables: two servers, and the log and pages of their nodes.
 const DISK_SHARE: f64 = 32.0;
 /// The beginnings of the names of the threads that index the log, redo it, and write the page store.
-const PAGE_THREADS: [&str; 4] = ["indexing", "coalescing", "redo helper", "fjall"];
+const PAGE_THREADS: [&str; 5] = ["indexing", "coalescing", "redo helper", "merging", "reclaiming"];
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     let options = bench.options;
