@@ -164,7 +164,7 @@ pub struct BenchOptions {
     #[arg(long, default_value_t = 1024, default_value_if("quick", "true", "20"), value_parser = clap::value_parser!(u32).range(1..=16_384))]
     store_gb: u32,
     /// Give each machine this much memory in the benchmark terabyte-system, in MB. The data has ten times as much.
-    #[arg(long, default_value_t = 384, default_value_if("quick", "true", "192"), value_parser = clap::value_parser!(u32).range(128..=100_000))]
+    #[arg(long, default_value_t = 384, value_parser = clap::value_parser!(u32).range(384..=100_000))]
     system_mb: u32,
     /// Load this much on each side in the benchmark shares, in MB.
     #[arg(long, default_value_t = 300, default_value_if("quick", "true", "30"), value_parser = clap::value_parser!(u32).range(1..=4000))]
