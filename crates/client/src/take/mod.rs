@@ -35,6 +35,8 @@ const POLL: Duration = Duration::from_millis(500);
 const REPEAT_NEWS: Duration = Duration::from_mins(1);
 /// How many attempts to make, if each one meets a higher epoch, before concluding that there is another contender.
 const MAX_ATTEMPTS: u32 = 20;
+/// How long a relay gives way to a contender that has reached only some segments.
+const RELAY_YIELDS_FOR: Duration = Duration::from_secs(5);
 
 /// A request to take a volume.
 #[derive(Clone, Debug)]
@@ -190,6 +192,7 @@ pub async fn take_volume_as(
         taker,
         renews: None,
         progress,
+        began: Instant::now(),
         deadline: Instant::now() + config.transport.timeouts.quorum,
         news: News::default(),
         lease: LeaseWatch::default(),
@@ -207,6 +210,7 @@ struct Taking<'a> {
     /// The requester's attachment, which is continued if no other compute has written since.
     renews: Option<&'a Attachment>,
     progress: &'a dyn Fn(&str),
+    began: Instant,
     deadline: Instant,
     news: News,
     lease: LeaseWatch,
@@ -272,8 +276,11 @@ impl Taking<'_> {
             return Ok(false);
         }
         // A writer that has not requested anything yet still writes, so it lets every contender's claim expire.
-        let still_writes = self.renews.is_some() && self.attempts == 0;
-        match roster.longest_lease(compute).filter(|_| still_writes) {
+        // A relay asks again as soon as it is contested, and would outrun a command whose promises are still on their way to the
+        // other segments.
+        let relay_yields = self.taker == Taker::Relay && self.began.elapsed() < RELAY_YIELDS_FOR;
+        let yields = self.attempts == 0 && (self.renews.is_some() || relay_yields);
+        match roster.longest_lease(compute).filter(|_| yields) {
             Some((_, remaining)) => tokio::time::sleep(remaining.min(POLL)).await,
             None => return Ok(true),
         }

@@ -55,6 +55,7 @@ pub async fn renew_volume(
         taker: Taker::Server,
         renews: Some(current),
         progress,
+        began: Instant::now(),
         deadline: Instant::now() + PATIENCE,
         news: News::default(),
         lease: LeaseWatch::default(),

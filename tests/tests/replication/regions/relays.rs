@@ -91,8 +91,16 @@ fn the_relay_does_not_heal_a_follower_that_is_being_deleted() {
         regions.bypass_link(WEST, node.port);
     }
     regions.link.set_delay(Duration::from_millis(200));
+    let takeovers = || {
+        let log = std::fs::read_to_string(west.cluster.layout.root.join("relay.log"));
+        log.expect("the relay's log")
+            .matches("relaying under epoch")
+            .count()
+    };
+    let before = takeovers();
     capture(regions[EAST].place(&mut west.command("--volume shop volume delete --yes")))
         .expect("the deletion");
+    assert_eq!(takeovers(), before, "the relay has outrun the command");
     assert_eq!(west.json("volume list"), serde_json::json!([]));
 }
 

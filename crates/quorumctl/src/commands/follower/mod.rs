@@ -106,16 +106,23 @@ fn owner(command: &str) -> Owner {
 pub async fn delete_unhealed(config: &ClientConfig, volume: VolumeId) -> Result<Deleted, DeleteError> {
     let located = locate_volume(config).await;
     let is_relayed = located.is_ok_and(|it| it.membership.source().is_some() && it.has_write_quorum());
-    // A volume that cannot be taken is not healed either.
-    let _held = match is_relayed {
-        true => {
-            let owner = owner("delete");
-            let taking = HeldVolume::take(config, &owner, Taker::Tool, true);
-            tokio::time::timeout(TAKE_TIMEOUT, taking).await.ok()
-        }
-        false => None,
-    };
-    delete_volume(config, volume).await
+    if !is_relayed {
+        return delete_volume(config, volume).await;
+    }
+    let owner = owner("delete");
+    let taking = HeldVolume::take(config, &owner, Taker::Tool, true);
+    let held = tokio::time::timeout(TAKE_TIMEOUT, taking).await;
+    let mut deleted = delete_volume(config, volume).await?;
+    // Without its members the relay heals no further, so a second pass finds all that it has made.
+    if !matches!(held, Ok(Ok(_)))
+        && let Ok(again) = delete_volume(config, volume).await
+    {
+        deleted.segments += again.segments;
+        deleted.remaining.extend(again.remaining);
+        deleted.remaining.sort();
+        deleted.remaining.dedup();
+    }
+    Ok(deleted)
 }
 
 /// Lists the volumes of `--volume`, or of all the user's tokens, without opening any.
