@@ -8,7 +8,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use proto::v1;
 use quorum::RequestContext;
-use quorum::follow::FollowerReport;
+use quorum::follow::{FollowerReport, FollowerState};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use types::{Epoch, SegmentMember};
@@ -91,7 +91,11 @@ async fn report_to(
         segment: member.segment,
     };
     let (mut calls, mut is_awaited) = (FuturesUnordered::new(), false);
-    let (mut sent, mut sent_at) = (None::<FollowerReport>, Instant::now());
+    // A relay that is still connecting says so only after an interval. That report could otherwise arrive after the next one, and
+    // count as the newer.
+    let connecting =
+        Some(reports.borrow().clone()).filter(|first| first.state == FollowerState::Disconnected);
+    let (mut sent, mut sent_at) = (connecting, Instant::now());
     loop {
         let report = reports.borrow_and_update().clone();
         let is_urgent = sent.as_ref().is_none_or(|sent| {
