@@ -8,15 +8,16 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::Stream;
+use parking_lot::MutexGuard;
 use proto::v1;
 use tokio::time::Sleep;
 use types::Lsn;
 
-use super::lane::{LaneState, LogEnds};
+use super::lane::{Lane, LaneState, LogEnds};
 use super::window::Next;
 use super::{Link, Shared, WalBatch, WalSourceError};
 
-/// How much to read from the source at a time. Commits wait meanwhile.
+/// How much to read from the source at a time. The other streams of the thread wait meanwhile.
 const SOURCE_READ_BYTES: usize = 256 << 10;
 
 pub(super) struct Feed {
@@ -115,15 +116,17 @@ impl Feed {
         }
     }
 
-    /// Returns the next records after `after`, or `None` if everything has been sent.
-    fn next_batch(&mut self, after: Lsn, max_bytes: usize) -> Result<Option<WalBatch>, WalSourceError> {
+    /// Returns the next records for the lane, or `None` if everything has been sent. The lane is unlocked while the source is read,
+    /// because commits lock it from another thread.
+    fn next_batch(&mut self, lane: &mut MutexGuard<'_, Lane>) -> Result<Option<WalBatch>, WalSourceError> {
+        let (after, max_bytes) = (lane.sent, lane.batch_bytes(&self.shared.limits));
         let next = self.shared.window.lock().next(after, max_bytes);
         match next {
             Next::Nothing => Ok(None),
             Next::Batch(batch) => Ok(Some(batch)),
             Next::Source { until } => {
                 let max_bytes = max_bytes.min(SOURCE_READ_BYTES);
-                let batch = self.shared.source.read(after, until, max_bytes)?;
+                let batch = MutexGuard::unlocked(lane, || self.shared.source.read(after, until, max_bytes))?;
                 self.may_wait = true;
                 assert!(
                     batch.previous_end == after && batch.end > after && batch.end <= until,
@@ -165,7 +168,13 @@ impl Stream for Feed {
             vdl: shared.vdl(),
         };
         if lane.may_send(log, &shared.limits, now) {
-            match feed.next_batch(lane.sent, lane.batch_bytes(&shared.limits)) {
+            let after = lane.sent;
+            let batch = feed.next_batch(&mut lane);
+            if (lane.session, lane.sent, lane.narrow_version) != (feed.session, after, feed.narrow_version) {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            match batch {
                 Ok(None) => lane.on_source(),
                 Ok(Some(batch)) => {
                     lane.on_source();
