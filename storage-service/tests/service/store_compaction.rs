@@ -19,9 +19,13 @@ struct Model {
 }
 
 fn open(directory: &Path) -> FjallStore {
+    open_with(directory, 8 << 10)
+}
+
+fn open_with(directory: &Path, key_file_bytes: u64) -> FjallStore {
     let settings = FjallSettings {
         pages_memtable_bytes: 1,
-        key_file_bytes: 8 << 10,
+        key_file_bytes,
         value_file_bytes: 64 << 10,
         ..FjallSettings::default()
     };
@@ -105,6 +109,27 @@ fn a_load_does_not_rewrite_the_keys_of_earlier_pages() {
         before.intersection(&after).count() > before.len() / 3,
         "{before:?}, then {after:?}"
     );
+}
+
+#[test]
+fn a_trickle_rewrites_only_its_own_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut model = Model::new(directory.path());
+    drop(model.store);
+    // All keys then fit in one level.
+    model.store = open_with(directory.path(), 1 << 20);
+    model.load(100);
+    let oldest_files = BTreeSet::from_iter((0..5).map(|_| {
+        for round in 0..30 {
+            model.write([round % 7, 25_000 + round % 5, 49_000 + round % 3].into_iter());
+            let (view, page) = (model.store.view(), (round % 7).to_be_bytes());
+            let newest = view.newest(Space::Pages, &page, Lsn::MAX).unwrap();
+            assert_eq!(newest.unwrap().0, model.lsn);
+        }
+        model.inspect().0.pop_first()
+    }));
+    // What the load has left in level 0 may still be merged.
+    assert!(oldest_files.len() <= 2, "{oldest_files:?}");
 }
 
 #[test]

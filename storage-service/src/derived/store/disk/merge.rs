@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use lsm_tree::compaction::Leveled;
+use lsm_tree::compaction::{Leveled, PullDown};
 use lsm_tree::{AbstractTree, AnyTree};
 use parking_lot::{Condvar, Mutex};
 
@@ -23,6 +23,8 @@ const SMALL_TREE_FILES: u64 = 64;
 /// `optimize_runs`).
 const LARGEST_FILE_FACTOR: u64 = 8;
 const WANTED_FILES: u64 = 256;
+/// Level 0 is merged into itself while a merge into the next level would rewrite this many times its size.
+const SMALL_LEVEL_FACTOR: u64 = 16;
 const META_FILE_BYTES: u64 = 64 << 20;
 /// The approximate size of a deletion and its version.
 const DELETED_BYTES: u64 = 32;
@@ -147,6 +149,14 @@ fn are_deletions_due(trees: &Trees) -> bool {
         && pages.get_highest_persisted_seqno() < Some(trees.oldest_view())
 }
 
+/// Whether level 0 is due, but has only a trickle of changes. These span all keys, and so all files of the next level.
+fn is_level_0_small(tree: &AnyTree, file_bytes: u64) -> bool {
+    let manifest = tree.current_version();
+    let (level, rewritten_bytes) = (manifest.l0(), MERGED_FILES as u64 * file_bytes);
+    level.table_count() >= MERGED_FILES
+        && SMALL_LEVEL_FACTOR * level.size() < tree.disk_space().min(rewritten_bytes)
+}
+
 /// Makes one merge, if one is due. Returns whether the tree has changed.
 fn merge(trees: &Trees, space: Space) -> Result<bool, StoreError> {
     let (tree, file_bytes) = (trees.tree(space), file_bytes(trees, space));
@@ -162,7 +172,11 @@ fn merge(trees: &Trees, space: Space) -> Result<bool, StoreError> {
         changes(&|tree, oldest_view| tree.compact(Arc::clone(&strategy) as _, oldest_view))
     };
     let whole = || changes(&|tree, oldest_view| tree.major_compact(file_bytes, oldest_view));
-    if leveled(10.0)? {
+    if is_level_0_small(tree, file_bytes) {
+        // The result counts as the newest run, so no flush may come in between.
+        let _no_flush = tree.get_flush_lock();
+        changes(&|tree, oldest_view| tree.compact(Arc::new(PullDown(0, 0)), oldest_view))
+    } else if leveled(10.0)? {
         Ok(true)
     } else if tree.l0_run_count() >= MOST_RUNS {
         // The strategy merges nothing into files of over 50 times its own size (lsm-tree 3.1.10, `pick_minimal_compaction`).
