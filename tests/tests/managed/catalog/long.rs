@@ -1,6 +1,6 @@
 //! Tests that wait for lifetimes, timeouts or the archive.
 
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use api::{Access, CopyState, State};
@@ -32,6 +32,60 @@ fn write_pages(service: &Service, shop: &Access) {
 #[test]
 fn a_time_that_the_nodes_no_longer_keep_is_restored_from_the_archive() {
     restore_from_archive(false);
+}
+
+#[test]
+fn a_branch_with_shares_borrows_its_files_and_is_restored_without_its_original() {
+    let options = Options {
+        archive: true,
+        ..closing_soon(&[
+            "--database-backtrack-seconds=0",
+            "--archive-delay=1",
+            "--archive-snapshot-seconds=1",
+        ])
+    };
+    let service = Service::start_with("catalog-loans", options);
+    let folder = service.directory().join("archive");
+    let run = |access: &Access, arguments: &str| {
+        let mut command = service.quorumctl_for(access.volume);
+        capture(command.args(arguments.split_whitespace())).expect(arguments)
+    };
+    let stored = |access: &Access| {
+        let mut du = Command::new("du");
+        du.args(["-sb", "--exclude=wal"]);
+        let text = capture(du.arg(folder.join(access.volume.to_string()))).expect("du");
+        text.split_whitespace().next().unwrap().parse::<u64>().unwrap()
+    };
+    let shop = service.create("shop", &["--shares=2", "--sleep-after=1s"]);
+    let mut digest = "SELECT ''".to_owned();
+    // Several tables, so that each share gets some.
+    for table in 0..8 {
+        let rows = "SELECT md5(n::text) FROM generate_series(1, 50000) n";
+        service.psql(&shop.uri, &format!("CREATE TABLE t{table} AS {rows}"));
+        digest += &format!(" || (SELECT md5(string_agg(md5, '' ORDER BY md5)) FROM t{table})");
+    }
+    service.psql(&shop.uri, "CREATE TABLE t AS SELECT 1 AS n");
+    let expected = service.psql(&shop.uri, &digest);
+    service.wait_for_state("shop", State::Sleeping);
+    wait_until_closed(&service, "shop");
+
+    let staging: Access = service.database(&["branch", "shop", "staging"]);
+    run(&staging, "archive status --wait 2min");
+    assert_eq!(rows(&service, &staging), "{1}");
+    let (original, own) = (stored(&shop), stored(&staging));
+    assert!(4 * own < original, "{own} bytes beside {original}");
+
+    service.run(&["delete", "shop", "--yes"]);
+    run(
+        &shop,
+        &format!("archive delete --from {} --yes", folder.display()),
+    );
+    let before = now();
+    write_pages(&service, &staging);
+    run(&staging, "archive verify");
+    let restored: Access = service.database(&["branch", "staging", "then", "--time", &before]);
+    assert_eq!(rows(&service, &restored), "{1}");
+    assert_eq!(service.psql(&restored.uri, &digest), expected);
 }
 
 #[test]
