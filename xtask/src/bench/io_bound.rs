@@ -5,6 +5,7 @@ use std::process::{Child, Command};
 use anyhow::{Context, Result};
 use deployment::{Server, Settings, capture};
 
+use super::comparison::lineup;
 use super::delay::relayed_bytes;
 use super::figure::{Figures, quantile};
 use super::kernel::{ProcessorTicks, require_free};
@@ -15,6 +16,8 @@ use super::setup::{Bench, Rig};
 
 const MEMORY_MB: u32 = 384;
 const IOPS: u32 = 3000;
+/// So few that the processors of both sides are mostly idle.
+const SLOW_IOPS: u32 = 400;
 /// 1.6 GB.
 const SCALE: u32 = 100;
 const CLIENTS: u32 = 32;
@@ -38,16 +41,33 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         .with("checkpoint_timeout", "30s")
         // The limit applies only to writes that the processes begin themselves.
         .with("backend_flush_after", "256kB");
-    let stock = measure(&Peer::Standbys.start_from(bench, conditions, Some(&data), &settings)?)?;
-    let rig = Peer::Quorum.start_from(bench, conditions, Some(&data), &settings)?;
-    psql(
-        &rig.server,
-        "CREATE EXTENSION pg_quorum; SELECT quorum.prewarm('pgbench_accounts'), quorum.prewarm('pgbench_accounts_pkey')",
-    )?;
-    for (variant, cache_size) in [("io_bound", "-1"), ("io_bound_small_cache", "128MB")] {
-        rig.restart_with(&[("pg_quorum.cache_size", cache_size)])?;
-        for ((name, ours, unit), (_, theirs, _)) in measure(&rig)?.into_iter().zip(stock) {
-            figures.compare(&format!("{variant}_{name}"), ours, theirs, unit)?;
+    let start = |peer: Peer| peer.start_from(bench, conditions, Some(&data), &settings);
+    let standbys = start(Peer::Standbys)?;
+    let (stock, slow_stock) = (measure(&standbys, IOPS)?, measure(&standbys, SLOW_IOPS)?);
+    drop(standbys);
+    for peer in lineup(bench, &[]) {
+        let rig = start(peer)?;
+        // The extension's script names the installed library, which is not the baseline's.
+        psql(
+            &rig.server,
+            "CREATE FUNCTION prewarm(regclass, text = 'main', bigint = NULL, bigint = NULL) RETURNS bigint \
+             LANGUAGE c AS 'pg_quorum', 'prewarm_wrapper'; \
+             SELECT prewarm('pgbench_accounts'), prewarm('pgbench_accounts_pkey')",
+        )?;
+        for (variant, cache_size, iops, stock) in [
+            ("io_bound", "-1", IOPS, stock),
+            ("io_bound_slow_disks", "-1", SLOW_IOPS, slow_stock),
+            ("io_bound_small_cache", "128MB", IOPS, stock),
+        ] {
+            rig.restart_with(&[("pg_quorum.cache_size", cache_size)])?;
+            let of = if peer == Peer::Baseline {
+                "_of_baseline"
+            } else {
+                ""
+            };
+            for ((name, ours, unit), (_, theirs, _)) in measure(&rig, iops)?.into_iter().zip(stock) {
+                figures.compare(&format!("{variant}_{name}{of}"), ours, theirs, unit)?;
+            }
         }
     }
     Ok(())
@@ -76,7 +96,7 @@ pub fn fill(server: &Server, scale: u32) -> Result<()> {
     initialize("p").map(drop)
 }
 
-fn measure(rig: &Rig) -> Result<Results> {
+fn measure(rig: &Rig, iops: u32) -> Result<Results> {
     let device = Device::of(rig.root())?;
     rustix::fs::sync();
     let servers = [&rig.server]
@@ -85,7 +105,7 @@ fn measure(rig: &Rig) -> Result<Results> {
         .map(Server::postmaster);
     let machines = servers
         .chain(rig.processes.iter().map(Child::id).map(Some))
-        .map(|pid| Machine::confine(pid.context("a server has ended")?, MEMORY_MB, &device, IOPS))
+        .map(|pid| Machine::confine(pid.context("a server has ended")?, MEMORY_MB, &device, iops))
         .collect::<Result<Vec<_>>>()?;
     uncache(rig.root());
     pgbench(&rig.server, CLIENTS, WARM_UP_SECONDS)?;

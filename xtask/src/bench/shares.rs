@@ -1,5 +1,5 @@
 //! A volume with two shares against one without: the disk space and the CPU time for pages, TPC-B and cold reads. Then the commits
-//! beside an online split, against the same commits alone.
+//! beside an online split, against the same commits alone, and the link's CPU time with twelve holders against six.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,7 +86,28 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     });
     let further = further.collect();
     add_nodes(&mut two, further)?;
-    split(bench, &two, 4, figures)
+    let six = link_cpu(&two, options.rounds)?;
+    split(bench, &two, 4, figures)?;
+    let twelve = link_cpu(&two, options.rounds)?;
+    figures.compare_rounds("shares_link_cpu_of_twelve_holders", &twelve, &six, "ms for a MB")
+}
+
+/// Returns the CPU time that the server's link takes for a MB of WAL, in each round.
+fn link_cpu(rig: &Rig, rounds: u32) -> Result<Vec<f64>> {
+    const MEGABYTES: u32 = 100;
+    let link = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'pg_quorum link'";
+    let link = number(&rig.server, link)? as u32;
+    let write = format!(
+        "SELECT count(pg_logical_emit_message(true, '', repeat('x', 10000))) FROM generate_series(1, 100 * {MEGABYTES})"
+    );
+    let round = |_| {
+        wait_until_quiet()?;
+        let before = CpuSeconds::of_process(link)?.total();
+        psql(&rig.server, &write)?;
+        wait_until_quiet()?;
+        Ok((CpuSeconds::of_process(link)?.total() - before) * 1e3 / f64::from(MEGABYTES))
+    };
+    (0..rounds).map(round).collect()
 }
 
 /// Starts a server on six nodes of its own, with pgbench's tables as pages.
