@@ -21,7 +21,7 @@ const HOLDER_POLL: Duration = Duration::from_secs(15);
 /// How long to wait for the holder to accept the order, and for any further progress.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
 const STALL_TIMEOUT: Duration = Duration::from_mins(10);
-/// A store needs this part of its size as free space to rewrite its files without the other half.
+/// A store of release 0.2.0 needs this part of its size as free space to rewrite its files without the other half.
 const COMPACTION_DIVISOR: u64 = 8;
 
 /// Why a volume is not split, or not completely.

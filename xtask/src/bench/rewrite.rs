@@ -23,7 +23,7 @@ const ROWS_PER_PAGE: u32 = 6;
 const PAGES_PER_MB: u32 = 128;
 /// Peak disk space for each byte of the table: the server, and six nodes.
 const DISK_SHARE: f64 = 16.0;
-/// A store whose size has not changed for this long has ended its compaction.
+/// A store whose size has not changed for this long has collected its garbage.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {

@@ -116,7 +116,7 @@ impl GrowthPlanner {
         self.failures.retain(|_, (at, _)| at.until(now) < 2 * MAX_PAUSE);
         let rest = self.settings.grow_after.unwrap_or_default() * REST_FACTOR;
         self.moved_at.retain(|_, at| at.until(now) < rest);
-        // Files that a clone shares are not freed, and a compaction may be late. Another split would change nothing about that.
+        // Files that a clone shares are not freed, and the collector may be late. Another split would change nothing about that.
         self.before_split.retain(|id, (count, before)| {
             volumes
                 .iter()

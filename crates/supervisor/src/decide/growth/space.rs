@@ -1,7 +1,7 @@
 //! The thresholds for splits and moves.
 //!
-//! Each move leaves a margin, so that its result is never a reason to move back: a store is up to half larger before a compaction
-//! than after it.
+//! Each move leaves a margin, so that its result is never a reason to move back: a store is up to half larger with its garbage
+//! than without.
 
 use quorum::writer::heal::{Candidate, SplitObstacle, plan_split};
 use types::{SegmentMember, ShareCount};
@@ -22,7 +22,7 @@ const TARGET_FILL: f64 = 0.7;
 const CROWDED_RATIO: f64 = 2.0 / 3.0;
 /// The load of a segment besides its pages: log, memory and gossip.
 const SEGMENT_WEIGHT_BYTES: u64 = 64 << 20;
-/// A parent needs an eighth of its store for the compaction.
+/// A parent of release 0.2.0 needs an eighth of its store to give up the other half.
 const COMPACTION_DIVISOR: u64 = 8;
 
 impl Node {
