@@ -133,9 +133,8 @@ fn with_pair(
     options.port_base += PORTS;
     let second = Bench {
         options: &options,
-        account: bench.account.clone(),
-        binaries: bench.binaries.clone(),
         root: bench.root.join("second"),
+        ..bench.clone()
     };
     let [on, off] = [bench, &second].map(|bench| bench.quorum().map(|rig| ArchivedRig { bench, rig }));
     work(&mut on?, &mut off?)

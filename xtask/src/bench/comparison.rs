@@ -26,7 +26,7 @@ pub struct Comparison {
 
 /// Returns pg_quorum, those of `others` that are chosen, and the baseline if there is one.
 pub fn lineup(bench: &Bench<'_>, others: &[Peer]) -> Vec<Peer> {
-    let baseline = bench.options.baseline.as_ref().map(|_| Peer::Baseline);
+    let baseline = bench.baseline.as_ref().map(|_| Peer::Baseline);
     [Peer::Quorum]
         .iter()
         .chain(others.iter().filter(|peer| bench.options.peers.contains(peer)))

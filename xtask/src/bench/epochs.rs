@@ -31,9 +31,8 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     };
     let beside = Bench {
         options: &options,
-        account: bench.account.clone(),
-        binaries: bench.binaries.clone(),
         root: bench.root.clone(),
+        ..bench.clone()
     };
     let (old, first_old) = prepare(bench, "many-epochs", EPOCHS)?;
     let (new, first_new) = prepare(&beside, "one-epoch", 1)?;

@@ -79,7 +79,8 @@ pub struct BenchOptions {
     /// Make the runs shorter and the tables smaller, and by default run only commit, commit-tmpfs and where.
     #[arg(long)]
     quick: bool,
-    /// Also compare with the earlier build whose quorumd, quorumctl and libpg_quorum.so are in this directory.
+    /// Also compare with the earlier build whose quorumd, quorumctl and libpg_quorum.so are in this directory, or with the last
+    /// release, given by its commit.
     #[arg(long, value_name = "DIR")]
     baseline: Option<PathBuf>,
     /// Of a benchmark's usual peers, compare only with these.

@@ -127,9 +127,12 @@ pub fn settings() -> Settings {
 
 fn install_baseline(bench: &Bench<'_>, rig: &Rig) -> Result<Binaries> {
     let mut built = bench.binaries.clone();
-    built.ours = bench.options.baseline.clone().context("no --baseline")?;
+    built.ours = bench.baseline.clone().context("no --baseline")?;
     let binaries = built.copy_to(&bench.root.join("baseline-bin"), &bench.account)?;
-    let library = built.ours.join("libpg_quorum.so");
+    let library = match &bench.release {
+        Some(release) => release.postgres.with_file_name("lib").join("pg_quorum.so"),
+        None => built.ours.join("libpg_quorum.so"),
+    };
     std::fs::copy(&library, binaries.ours.join("pg_quorum.so"))
         .with_context(|| format!("copy {}", library.display()))?;
     let path = format!("{}:$libdir", binaries.ours.display());

@@ -6,20 +6,26 @@ use std::process::{Child, Command};
 
 use anyhow::{Context, Result, bail};
 use deployment::{
-    Account, Binaries, Certificates, DeploymentLayout, NodeFlags, NodeProcess, Server, Settings,
+    Account, Binaries, Certificates, DeploymentLayout, NodeFlags, NodeProcess, Release, Server, Settings,
     ShutdownMode, Signal, kill, run, six_nodes, workspace_root,
 };
 
 use super::BenchOptions;
 use super::psql::fill;
 use crate::report;
+use crate::setup::install_optimized_release;
 
 /// The state shared by all benchmarks.
+#[derive(Clone)]
 pub struct Bench<'a> {
     pub options: &'a BenchOptions,
     pub account: Account,
     pub binaries: Binaries,
     pub root: PathBuf,
+    /// The directory with the programs of `--baseline`.
+    pub baseline: Option<PathBuf>,
+    /// The whole installation, if that is a release.
+    pub release: Option<Binaries>,
 }
 
 /// A server with everything that it depends on. Dropping it stops all processes and removes their files.
@@ -47,7 +53,15 @@ impl<'a> Bench<'a> {
             );
         }
         let binaries = built.copy_to(&root.join("bin"), &account)?;
+        let is_release = options.baseline.as_deref() == Some(Path::new(Release::LATEST.commit));
+        let release = is_release.then(|| install_optimized_release(built)).transpose()?;
         Ok(Bench {
+            baseline: release
+                .as_ref()
+                .map(|it| &it.ours)
+                .or(options.baseline.as_ref())
+                .cloned(),
+            release,
             options,
             account,
             binaries,

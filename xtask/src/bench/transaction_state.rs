@@ -36,9 +36,8 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     };
     let beside = Bench {
         options: &options,
-        account: bench.account.clone(),
-        binaries: bench.binaries.clone(),
         root: bench.root.clone(),
+        ..bench.clone()
     };
     let (aged, young) = (bench.adopted("aged", age)?, beside.adopted("young", |_| Ok(()))?);
     for rig in [&aged, &young] {

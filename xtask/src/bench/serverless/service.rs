@@ -1,5 +1,6 @@
 //! Six nodes with TLS and tokens, a supervisor and a gateway, beside a stock server's directory.
 
+use std::ops::RangeInclusive;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -25,11 +26,21 @@ pub struct Service {
 
 impl Service {
     pub fn start(bench: &Bench<'_>) -> Result<Service> {
-        let (account, port_base) = (&bench.account, bench.options.port_base);
-        let mut rig = bench.rig(&bench.root.join("serverless"), port_base)?;
+        Service::start_of(bench, &Binaries::of(bench.binaries.major), "serverless", 0..=50)
+    }
+
+    /// Starts these programs, on the ports at these distances from `--port-base`.
+    pub fn start_of(
+        bench: &Bench<'_>,
+        built: &Binaries,
+        name: &str,
+        ports: RangeInclusive<u16>,
+    ) -> Result<Service> {
+        let (account, port_base) = (&bench.account, bench.options.port_base + ports.start());
+        let mut rig = bench.rig(&bench.root.join(name), port_base)?;
         rig.server
             .configure(&Settings::local(port_base, &rig.layout.sockets()))?;
-        let binaries = Binaries::of(bench.binaries.major).copy_all_to(&rig.layout.bin(), account)?;
+        let binaries = built.copy_all_to(&rig.layout.bin(), account)?;
         let mut flags = Certificates::make(&rig.layout.pki(), &binaries, account)?.node_flags();
         flags.push(CLOSE_SOON.to_owned());
         rig.nodes = six_nodes(&rig.layout, port_base + 2);
@@ -41,7 +52,7 @@ impl Service {
             binaries,
             nodes: rig.nodes.iter().map(NodeProcess::address).collect(),
             has_tls: true,
-            ports: port_base + 8..=port_base + 50,
+            ports: port_base + 8..=bench.options.port_base + ports.end(),
             account: account.clone(),
             compute_account: Account::named("nobody")?,
         };

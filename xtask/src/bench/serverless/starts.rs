@@ -6,7 +6,7 @@ use std::fs;
 use std::time::Instant;
 
 use anyhow::Result;
-use deployment::{Settings, ShutdownMode};
+use deployment::{Binaries, Settings, ShutdownMode};
 
 use super::service::{SLEEP_SOON, Service};
 use crate::bench::figure::Figures;
@@ -40,7 +40,13 @@ pub fn wake(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
         &bench.root,
         f64::from(bench.options.wake_mb) / 1e3 * COPIES_ON_DISK,
     )?;
-    let service = Service::start(bench)?;
+    let service = Service::start_of(bench, &Binaries::of(bench.binaries.major), "serverless", 0..=25)?;
+    let earlier = bench.release.as_ref().map(|release| {
+        let service = Service::start_of(bench, release, "serverless-baseline", 26..=50)?;
+        let uri = service.create_filled("small", small_scale(bench), SLEEP_SOON)?;
+        service.wait_for_pages(&uri).map(|()| (service, uri))
+    });
+    let (earlier, mut of_earlier) = (earlier.transpose()?, Vec::new());
     let stock = &service.rig.server;
     stock.start()?;
     fill(stock, small_scale(bench))?;
@@ -66,8 +72,15 @@ pub fn wake(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             let (uri, seconds) = &mut databases[(round + turn) % 2];
             seconds.push(seconds_of(|| service.query(uri, LOOKUP))?);
         }
+        if let Some((service, uri)) = &earlier {
+            service.wait_until_idle()?;
+            of_earlier.push(seconds_of(|| service.query(uri, LOOKUP))?);
+        }
     }
     let (small, large) = (&databases[0].1, &databases[1].1);
+    if earlier.is_some() {
+        figures.compare_rounds("wake_small_vs_baseline", small, &of_earlier, "s")?;
+    }
     figures.compare_rounds("wake_small_vs_stock_start", small, &peer, "s")?;
     figures.compare_rounds("wake_large_vs_stock_start", large, &peer, "s")?;
     figures.compare_rounds("wake_large_vs_small", large, small, "s")

@@ -32,11 +32,7 @@ const FIGURES: [(&str, &str); 8] = [
 pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     require_free(&bench.root, DISK_SHARE * f64::from(bench.options.store_gb))?;
     let (driver, pages) = (build_driver(DRIVER)?, bench.options.store_gb * PAGES_PER_GB);
-    let baseline = bench
-        .options
-        .baseline
-        .as_ref()
-        .map(|directory| directory.join(DRIVER));
+    let baseline = bench.release.as_ref().map(|release| release.ours.join(DRIVER));
     let mut ours = Vec::new();
     for (size, pages) in [("tenth", pages / 10), ("whole", pages)] {
         report::detail(&format!("{pages} pages"));
