@@ -193,6 +193,8 @@ pub fn apt_install(packages: &[impl AsRef<str>]) -> Result<()> {
         "-y",
         "--no-install-recommends",
         "--allow-downgrades",
+        // Another installation may be running, such as unattended-upgrades on a new machine.
+        "--option=DPkg::Lock::Timeout=600",
     ];
     arguments.extend(packages.iter().map(AsRef::as_ref));
     apt_get(&arguments)
