@@ -198,7 +198,7 @@ struct ConfigFile {
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
-    start_logging(flags.log_format);
+    start_logging(&flags);
     match run(&flags) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -208,15 +208,19 @@ fn main() -> ExitCode {
     }
 }
 
-fn start_logging(format: LogFormat) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
+fn start_logging(flags: &Flags) {
+    let default = match flags.downgrade {
+        true => "error,storage_service=info",
+        false => "info",
+    };
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         // Otherwise a log line that finds no room on the disk makes the thread panic, and a panic may end the node.
         .log_internal_errors(false)
         .with_target(false);
-    match format {
+    match flags.log_format {
         LogFormat::Text => subscriber.with_ansi(false).init(),
         LogFormat::Json => subscriber.json().init(),
     }
@@ -363,6 +367,14 @@ fn apply_limits(flags: &Flags, file: &ConfigFile, nodes: &mut [NodeConfig]) -> a
     let disk = at_least("max_segment_bytes", disk, DiskLimit::MIN_BYTES)?;
     let memory = flags.memory_bytes.or(file.memory_bytes);
     let memory = at_least("memory_bytes", memory, MemoryBudget::MIN_BYTES)?;
+    if let Some((bytes, present)) = memory.zip(physical_memory_bytes())
+        && bytes > present
+    {
+        tracing::warn!(
+            "memory_bytes exceeds the machine's {}MB: the kernel may kill the node",
+            present >> 20
+        );
+    }
     let budget = memory.map(|bytes| Arc::new(MemoryBudget::new(bytes as usize)));
     for node in nodes {
         node.max_segment_bytes = disk;
@@ -371,6 +383,12 @@ fn apply_limits(flags: &Flags, file: &ConfigFile, nodes: &mut [NodeConfig]) -> a
         }
     }
     Ok(())
+}
+
+fn physical_memory_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    Some(line.strip_suffix("kB")?.trim().parse::<u64>().ok()? << 10)
 }
 
 fn apply_quantities(flags: &Flags, file: &ConfigFile, node: &mut NodeConfig) {

@@ -1,5 +1,6 @@
 //! Converts a stopped node's directory to the formats of release 0.2.0.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
@@ -17,13 +18,19 @@ use crate::segment::downgrade_meta;
 /// earlier release refuses it until it is complete. Blocks.
 ///
 /// # Errors
-/// The node runs, a segment is damaged, or the disk fails. The call may be repeated.
+/// The node runs or has another account, a segment is damaged, or the disk fails. The call may be repeated.
 #[doc(hidden)]
 pub fn downgrade(config: &NodeConfig) -> Result<()> {
     let root = config.data.clone();
     ensure!(
         root.join(NODE_FILE).exists(),
         "{} is not a node's data directory",
+        root.display()
+    );
+    let owner = fs::metadata(root.join(NODE_FILE))?.uid();
+    ensure!(
+        owner == rustix::process::geteuid().as_raw(),
+        "{} belongs to the user with ID {owner}: run this as that user, or the node cannot open the converted files",
         root.display()
     );
     let _lock = DataDirLock::take(&root).context("stop the node first")?;
@@ -60,6 +67,7 @@ pub fn downgrade(config: &NodeConfig) -> Result<()> {
         failures == 0,
         "{failures} segments are not converted: repeat the command, or replace them"
     );
+    tracing::info!(node = %config.name, "the conversion is complete: release 0.2.0 can start");
     Ok(())
 }
 

@@ -153,3 +153,18 @@ fn a_volume_that_is_too_new_is_refused_with_the_remedy() {
     cluster.start_server();
     assert_eq!(sql::value(&mut cluster.connect(), "SELECT a FROM t"), "1");
 }
+
+#[test]
+fn a_downgrade_with_another_account_changes_nothing() {
+    let mut cluster = start("downgrade-as-root", "work_mem", "4MB");
+    cluster.stop_node(0);
+    let (node, files) = (&cluster.nodes[0], checksums(&cluster, 0));
+    let mut as_root = Command::new(deployment::Binaries::locate().quorumd());
+    as_root.args(["--downgrade", "--node", &node.name]);
+    as_root.args(["--az", &node.az, "--listen", &node.address(), "--data"]);
+    let refusal = format!("{:#}", capture(as_root.arg(node.data())).unwrap_err());
+    assert!(refusal.contains("run this as that user"), "{refusal}");
+    assert_eq!(checksums(&cluster, 0), files);
+    cluster.downgrade_node(0);
+    assert_ne!(checksums(&cluster, 0), files);
+}
