@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::absolute;
+use std::path::{PathBuf, absolute};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use kube::api::ListParams;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config};
@@ -109,7 +109,7 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
         gateway_token: keys.gateway_token_file(),
         tls: Some(cluster.api_certificate()),
     };
-    let volumes = Volumes::new(Arc::clone(&keys), volume_options(&options)?)?;
+    let volumes = Volumes::new(Arc::clone(&keys), volume_options(&options))?;
     let pods = Pods::adopt(
         client.clone(),
         namespace,
@@ -137,16 +137,10 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
     }
 }
 
-fn volume_options(options: &Options) -> Result<volumes::Options> {
-    let quorumctl = std::env::current_exe()?.with_file_name("quorumctl");
-    ensure!(
-        quorumctl.exists(),
-        "cannot find {}: install it beside quorum-operator",
-        quorumctl.display()
-    );
-    Ok(volumes::Options {
+fn volume_options(options: &Options) -> volumes::Options {
+    volumes::Options {
         data_dir: options.data_dir.clone(),
-        quorumctl,
+        quorumctl: PathBuf::new(),
         node_timeout: options.node_timeout,
         replace_after: options.replace_after.0,
         growth: GrowthSettings {
@@ -156,7 +150,7 @@ fn volume_options(options: &Options) -> Result<volumes::Options> {
         archive_credentials: options.archive_credentials.clone(),
         archive_key: options.archive_key.clone(),
         source_credentials: None,
-    })
+    }
 }
 
 /// Returns the databases that get a writer even if no client asks. The first operator also gets its checkpoint from this list.

@@ -149,12 +149,17 @@ fn run(cli: &Cli) -> Result<bool> {
         {
             // An archived volume may no longer be on any node.
             let found = match cli.command.source().filter(|source| source.is_named()) {
-                Some(source) => source.resolve_unambiguously(&context, volume).await,
+                Some(source) => {
+                    source
+                        .get()
+                        .resolve_unambiguously(context.context(), volume)
+                        .await
+                }
                 None => match &cli.command {
                     Command::Volume(volume::VolumeCommand::Rename(rename)) => {
                         rename.resolve_volume(&context, volume).await
                     }
-                    _ => context.resolve_volume(volume).await,
+                    _ => context.context().resolve_volume(volume).await,
                 },
             };
             context.volume = Some(found.context("--volume")?);

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail, ensure};
-use client::{ClientConfig, VolumeList, probe};
-use tls::{Tls, TlsFiles};
+use anyhow::{Context, Result, bail};
+use client::ClientConfig;
+use operations::{Caller, volume_tokens};
+use tls::{Expiry, Tls, TlsFiles};
 use token::TokenFile;
-use types::{VolumeId, VolumeName};
+use types::VolumeId;
 
 use crate::known_nodes::KnownNodes;
 use crate::output::warn_of_expiries;
-use crate::volume_tokens;
 
 /// The options that all commands share.
 #[derive(Clone)]
@@ -74,92 +74,6 @@ impl Invocation<'_> {
         Ok(flags)
     }
 
-    /// Returns the volume with this UUID or name. The nodes are asked only for a name.
-    pub async fn resolve_volume(&self, text: &str) -> Result<VolumeId> {
-        if let Ok(uuid) = uuid::Uuid::parse_str(text) {
-            return Ok(VolumeId(uuid));
-        }
-        let name = text.parse()?;
-        let config = self.config()?;
-        let mut volumes = self.volumes().await?;
-        if volumes.named(&name).0.is_empty() {
-            // The volume may be on the slowest nodes.
-            volumes = VolumeList::of(&probe(&config).await?);
-        }
-        let named = volumes.named(&name);
-        match named.0.as_slice() {
-            [only] => Ok(only.volume),
-            [] if volumes.0.is_empty() => bail!(
-                "no volume is named {name}; the nodes list none: check that they run and that the token has not expired, or use the UUID"
-            ),
-            [] => bail!(
-                "no volume is named {name}; the nodes that answer list {volumes}; if they require tokens, they list only the volumes of yours"
-            ),
-            _ => bail!("several volumes have this name; use a UUID: {named}"),
-        }
-    }
-
-    /// Returns the volumes that any of the user's tokens may read.
-    pub async fn volumes(&self) -> Result<VolumeList> {
-        let mut volumes = VolumeList::query(&self.config()?).await?;
-        for config in self.further_configs()? {
-            volumes.0.extend(VolumeList::query(&config).await?.0);
-        }
-        volumes.0.sort_by_key(|listed| listed.volume);
-        volumes.0.dedup_by_key(|listed| listed.volume);
-        Ok(volumes)
-    }
-
-    /// Checks that no volume of the user's tokens has this name, apart from `own`.
-    pub async fn check_name_is_free(&self, name: &VolumeName, own: Option<VolumeId>) -> Result<()> {
-        // With --volume, a further token would take the place of the user's own.
-        let all = Invocation {
-            volume: None,
-            ..self.clone()
-        }
-        .volumes()
-        .await?;
-        match all.named(name).0.iter().find(|other| Some(other.volume) != own) {
-            Some(other) => bail!("volume {other} already exists"),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns the UUID for a new volume without a token: that of `--new-volume`, or a random one.
-    pub async fn new_volume(&self, given: Option<uuid::Uuid>) -> Result<VolumeId> {
-        let Some(volume) = given.map(VolumeId) else {
-            return Ok(VolumeId::random());
-        };
-        ensure!(
-            self.config()?.transport.token.is_none(),
-            "leave out --new-volume: with tokens, the new volume's token has its UUID"
-        );
-        let is_new = self
-            .volumes()
-            .await?
-            .0
-            .iter()
-            .all(|listed| listed.volume != volume);
-        ensure!(is_new, "volume {volume} already exists");
-        Ok(volume)
-    }
-
-    /// Returns the configuration with each of the user's tokens for further volumes.
-    pub fn further_configs(&self) -> Result<Vec<ClientConfig>> {
-        let config = self.config()?;
-        let tokens = config
-            .transport
-            .token
-            .iter()
-            .flat_map(|token| volume_tokens::all(token.path()));
-        let with_token = |token| {
-            let mut config = config.clone();
-            config.transport.token = Some(TokenFile::new(token));
-            config
-        };
-        Ok(tokens.map(with_token).collect())
-    }
-
     pub fn config(&self) -> Result<ClientConfig> {
         let mut config = self.parsed()?;
         config.volume = self.volume;
@@ -167,6 +81,41 @@ impl Invocation<'_> {
         config.transport.tls = self.tls_files(&config.nodes)?.map(Tls::load).transpose()?;
         warn_of_expiries(config.transport.expiries());
         Ok(config)
+    }
+
+    pub fn context(&self) -> operations::Context<'_> {
+        operations::Context {
+            caller: self,
+            volume: self.volume,
+        }
+    }
+}
+
+impl Caller for Invocation<'_> {
+    fn config(&self, volume: Option<VolumeId>) -> Result<ClientConfig> {
+        Invocation {
+            volume,
+            ..self.clone()
+        }
+        .config()
+    }
+
+    fn notes(&self) -> Result<PathBuf> {
+        let file =
+            KnownNodes::path().context("set HOME or XDG_CONFIG_HOME, where a restore notes its progress")?;
+        Ok(file.with_file_name(""))
+    }
+
+    fn progress(&self, text: &str) {
+        eprintln!("{text}");
+    }
+
+    fn warn(&self, text: &str) {
+        eprintln!("quorumctl: {text}");
+    }
+
+    fn expires(&self, expiry: Expiry) {
+        warn_of_expiries([expiry]);
     }
 }
 

@@ -3,16 +3,13 @@
 //! Every command prints text for people or, with `--json`, one JSON value for scripts. Errors go to standard error and
 //! say what to do. The exit status is 0 for success, 1 after a failure, and 2 for an invalid command line.
 
-pub mod authority;
 mod command_line;
 mod commands;
 mod export;
 mod invocation;
 mod known_nodes;
 mod output;
-pub mod regions;
-mod survey;
 mod upgrade;
-mod volume_tokens;
 
 pub use command_line::main;
+pub use operations::{authority, regions};

@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Write};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
+pub(super) use operations::text::bytes;
 use serde::Serialize;
 use tls::Expiry;
 
@@ -94,18 +95,6 @@ pub(super) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Formats a number of bytes for people.
-pub(super) fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
-    let mut value = bytes;
-    let mut unit = 0;
-    while value >= 10_000 && unit + 1 < UNITS.len() {
-        value /= 1024;
-        unit += 1;
-    }
-    format!("{value} {}", UNITS[unit])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,12 +106,5 @@ mod tests {
             vec!["long".to_owned(), String::new()],
         ];
         assert_eq!(table(&["NAME", "N"], &rows), "NAME  N\na     1\nlong\n");
-    }
-
-    #[test]
-    fn sizes_keep_their_meaning() {
-        assert_eq!(bytes(9999), "9999 B");
-        assert_eq!(bytes(16 << 20), "16 MB");
-        assert_eq!(bytes(u64::MAX), "16777215 TB");
     }
 }

@@ -224,7 +224,9 @@ pub fn prepare_process() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
-        std::process::exit(1);
+        if std::thread::current().name() != Some(crate::volumes::OPERATION_THREAD) {
+            std::process::exit(1);
+        }
     }));
 }
 

@@ -107,10 +107,9 @@ fn assemble(flags: Flags) -> Result<Parts> {
             .iter()
             .flat_map(|dir| [dir.join("ca.key"), dir.join("token.key")]),
     );
-    let quorumctl = sibling("quorumctl")?;
     let volumes = volumes::Options {
         data_dir: data_dir.clone(),
-        quorumctl: quorumctl.clone(),
+        quorumctl: PathBuf::new(),
         node_timeout: NODE_TIMEOUT,
         replace_after: flags.replace_after.0,
         growth: GrowthSettings {
@@ -124,7 +123,7 @@ fn assemble(flags: Flags) -> Result<Parts> {
     let processes = processes::Options {
         data_dir: data_dir.clone(),
         agent: sibling("quorum-agent")?,
-        quorumctl,
+        quorumctl: sibling("quorumctl")?,
         user: flags.compute_user,
         host: flags.compute_host.clone(),
         ports: flags.compute_ports,

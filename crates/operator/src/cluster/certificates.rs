@@ -10,7 +10,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::{Api, ResourceExt};
-use quorumctl::authority::{Subject, sign_certificate};
+use operations::authority::{Subject, sign_certificate};
 use ring::digest::{SHA256, digest};
 use tls::{Tls, TlsFiles};
 

@@ -126,7 +126,7 @@ fn generate(scratch: &Path) -> Result<Entries> {
     let temporary =
         tempfile::tempdir_in(scratch).with_context(|| format!("cannot write to {}", scratch.display()))?;
     let directory = temporary.path();
-    quorumctl::authority::init(&directory.join(AUTHORITY_DIR))?;
+    operations::authority::init(&directory.join(AUTHORITY_DIR))?;
     Keys::open(keys::Options {
         directory: directory.join(KEYS_DIR),
         data_dir: directory.to_owned(),

@@ -10,7 +10,7 @@ use agent::messages::Spec;
 use agent::pod::launch::{AGENT_PORT, AUTHORITY_FILE, PAIR_FILE, SPEC_FILE};
 use anyhow::Result;
 use k8s_openapi::ByteString;
-use quorumctl::authority::{Issued, Subject, sign_certificate};
+use operations::authority::{Issued, Subject, sign_certificate};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};

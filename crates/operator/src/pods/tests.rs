@@ -221,7 +221,7 @@ fn replacements_that_are_stuck_delay_others_for_a_limited_time() {
 #[tokio::test]
 async fn an_address_that_another_database_has_got_is_unreachable_and_not_ended() {
     let keys = tempfile::tempdir().unwrap();
-    quorumctl::authority::init(keys.path()).unwrap();
+    operations::authority::init(keys.path()).unwrap();
     let agents = Arc::new(Agents::new(keys.path()).unwrap());
     let pair = keys.path().join(PAIR_FILE);
     std::fs::write(&pair, &agents.secret_files(&spec()).unwrap()[PAIR_FILE].0).unwrap();

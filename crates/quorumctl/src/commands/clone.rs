@@ -1,23 +1,18 @@
 //! `quorumctl volume clone`.
 
-pub(super) mod moment;
-
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use archive::Timestamp;
 use clap::Args;
-use client::{
-    ClientConfig, CloneError, Cloned, NewClone, VolumeList, clone_volume, clone_volume_without_archive,
-};
-use quorum::fork::ForkError;
+use client::{CloneError, Cloned, NewClone};
+use operations::{FailureKind, clone};
 use serde_json::json;
 use token::TokenFile;
 use types::{Lsn, VolumeName};
 
 use crate::invocation::Invocation;
 use crate::output::{ALLOW_WORKERS, print_held_back, print_json, print_not_kept, print_text};
-use crate::volume_tokens;
 
 #[derive(Args, Debug)]
 pub struct CloneFlags {
@@ -43,101 +38,27 @@ pub struct CloneFlags {
 }
 
 pub async fn run(invocation: &Invocation<'_>, flags: &CloneFlags) -> Result<bool> {
-    let config = invocation.config()?;
-    if let Some(name) = &flags.name {
-        invocation.check_name_is_free(name, None).await?;
-    }
-    let (mut until, mut latest) = (flags.until, None);
-    if let Some(time) = flags.time {
-        eprintln!("the target is {time}");
-        let positions = match moment::find(&config, time).await {
-            Err(error) if error.is::<moment::LogGone>() => {
-                return print_not_kept(invocation.json).and(Err(error));
-            }
-            positions => positions?,
-        };
-        (until, latest) = (Some(*positions.start()), Some(*positions.end()));
-    }
-    let chosen = invocation.new_volume(flags.new_volume).await?;
-    let token = clone_token(&config, flags).await?;
-    let new = NewClone {
-        volume: token
-            .as_ref()
-            .map(TokenFile::volume)
-            .transpose()?
-            .unwrap_or(chosen),
+    let request = clone::Request {
         name: flags.name.clone(),
-        until,
-        token,
+        until: flags.until,
+        time: flags.time,
+        no_archive: flags.no_archive,
+        clone_token: flags.clone_token.clone(),
+        new_volume: flags.new_volume,
     };
-    let error = match create(&config, flags, &new, latest).await {
-        Ok(cloned) => return print(invocation, &new, &cloned).map(|()| true),
+    let error = match clone::run(invocation.context(), &request).await {
+        Ok((new, cloned)) => return print(invocation, &new, &cloned).map(|()| true),
         Err(error) => error,
     };
-    // Deleting the remains of an incomplete clone needs its token.
-    if let (Some(issued), None) = (&new.token, &flags.clone_token)
-        && !matches!(error, CloneError::Incomplete { .. })
-    {
-        drop(std::fs::remove_file(issued.path()));
-    }
-    if let CloneError::NoFork {
-        reason: ForkError::TooOld { .. },
-        ..
-    } = error
-    {
+    if FailureKind::of(&error) == FailureKind::NotKept {
         print_not_kept(invocation.json)?;
-        bail!(
-            "{error}\nTo keep more from now on, start the nodes with a higher --backtrack-seconds. With an archive, `quorumctl volume restore` reaches further"
-        );
-    }
-    Err(error.into())
-}
-
-/// Falls back to `latest` if the nodes no longer keep the requested position.
-async fn create(
-    config: &ClientConfig,
-    flags: &CloneFlags,
-    new: &NewClone,
-    latest: Option<Lsn>,
-) -> Result<Cloned, CloneError> {
-    let attempt = async |new: &NewClone| match flags.no_archive {
-        true => clone_volume_without_archive(config, new).await,
-        false => clone_volume(config, new).await,
-    };
-    match attempt(new).await {
-        Err(CloneError::NoFork {
-            reason: ForkError::TooOld { oldest, .. },
-            ..
-        }) if Some(oldest) <= latest => {
-            attempt(&NewClone {
-                until: latest,
-                ..new.clone()
-            })
-            .await
+        if error.is::<CloneError>() {
+            bail!(
+                "{error}\nTo keep more from now on, start the nodes with a higher --backtrack-seconds. With an archive, `quorumctl volume restore` reaches further"
+            );
         }
-        outcome => outcome,
     }
-}
-
-async fn clone_token(config: &ClientConfig, flags: &CloneFlags) -> Result<Option<TokenFile>> {
-    let Some(path) = &flags.clone_token else {
-        return config.transport.token.as_ref().map(volume_tokens::issue).transpose().context(
-            "the clone needs a token of its own: create one with `quorumctl pki token --name NAME`, and pass it with --clone-token",
-        );
-    };
-    let token = TokenFile::new(path.clone());
-    let volume = token.volume()?;
-    let mut config = config.clone();
-    config.transport.token = Some(token.clone());
-    if VolumeList::query(&config)
-        .await?
-        .0
-        .iter()
-        .any(|listed| listed.volume == volume)
-    {
-        bail!("--clone-token is for volume {volume}, which already exists");
-    }
-    Ok(Some(token))
+    Err(error)
 }
 
 fn print(invocation: &Invocation<'_>, new: &NewClone, cloned: &Cloned) -> Result<()> {

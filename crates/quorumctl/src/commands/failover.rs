@@ -1,26 +1,18 @@
 //! `quorumctl failover`: makes another server the volume's writer.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
 use clap::{ArgGroup, Args};
-use client::ServerList;
 use input::Seconds;
+use operations::failover;
+use operations::text::address;
 use pgdata::{ComputeIdentity, DirectoryContents, request_force};
-use quorum::succession::{Readiness, ServerReport};
 use serde::Serialize;
 
-use super::replica::{address, describe, follower_readiness, follower_reason, server_list};
+use super::replica::describe;
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
-
-/// How often to check whether the replica has become the writer.
-const POLL: Duration = Duration::from_millis(50);
-/// How long a server that has just started may take to be listed, and a writer that has just died may stay listed.
-const LISTING_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a replica may run without a claim before its order counts as not carried out.
-const CLAIM_PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 #[command(
@@ -83,24 +75,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &FailoverCommand) -> Resu
 }
 
 async fn check(invocation: &Invocation<'_>, name: Option<&str>) -> Result<bool> {
-    let (list, source) = server_list(invocation).await?;
-    let began = Instant::now();
-    let readiness = loop {
-        if let Some(source) = source {
-            break follower_readiness(source);
-        }
-        let servers = list.servers().await?;
-        let readiness = match name.map(|name| find(&servers, name)) {
-            None => Ok(Readiness::of(&servers)),
-            Some(Ok(server)) if !server.is_replica() => Err(anyhow!("{} is already the writer", server.name)),
-            Some(found) => found.map(Readiness::of_order),
-        };
-        match readiness {
-            Ok(readiness) if readiness.fit == Some(true) => break readiness,
-            _ if began.elapsed() < LISTING_PATIENCE => tokio::time::sleep(POLL).await,
-            last => break last?,
-        }
-    };
+    let readiness = failover::check(invocation.context(), name).await?;
     match invocation.json {
         true => print_json(&readiness)?,
         false => print_text(&describe(&readiness))?,
@@ -109,39 +84,8 @@ async fn check(invocation: &Invocation<'_>, name: Option<&str>) -> Result<bool> 
 }
 
 async fn hand_over(invocation: &Invocation<'_>, name: &str, command: &FailoverCommand) -> Result<()> {
-    let (list, source) = server_list(invocation).await?;
-    if let Some(source) = source {
-        bail!(follower_reason(source));
-    }
-    let began = Instant::now();
-    let mut server = loop {
-        match find(&list.servers().await?, name) {
-            // A replica that has just started, or been corrected, has yet to check itself.
-            Ok(server) if server.is_fit() == Some(true) => break server.clone(),
-            _ if began.elapsed() < LISTING_PATIENCE => tokio::time::sleep(POLL).await,
-            found => break found?.clone(),
-        }
-    };
-    if server.is_replica() {
-        if server.is_fit() == Some(false) && !command.allow_unfit {
-            bail!(
-                "{name} is not fit to become the writer:\n  {}\nNothing was changed. To order the failover anyway, add --allow-unfit",
-                server.obstacles().join("\n  ")
-            );
-        }
-        for warning in server.warnings() {
-            eprintln!("quorumctl: warning: {warning}");
-        }
-        let timeout = command.timeout.0;
-        list.order_handover(server.compute).await?;
-        let Ok(outcome) = tokio::time::timeout(timeout, wait_until_writer(&list, &server)).await else {
-            bail!(
-                "{name} has not become the writer within {} s, but may still do so: see its log",
-                timeout.as_secs_f64()
-            );
-        };
-        server = outcome?;
-    }
+    let server =
+        failover::hand_over(invocation.context(), name, command.allow_unfit, command.timeout.0).await?;
     if !invocation.json {
         let (address, epoch) = (address(&server), server.epoch);
         return print_text(&format!(
@@ -156,42 +100,6 @@ async fn hand_over(invocation: &Invocation<'_>, name: &str, command: &FailoverCo
         port: server.port,
         epoch: server.epoch,
     })
-}
-
-pub(super) fn find<'a>(servers: &'a [ServerReport], name: &str) -> Result<&'a ServerReport> {
-    let is_meant = |server: &&ServerReport| {
-        server.name == name || address(server) == name || server.compute.to_string() == name
-    };
-    let meant: Vec<&ServerReport> = servers.iter().filter(is_meant).collect();
-    let describe = |server: &ServerReport| format!("{} ({})", server.name, address(server));
-    let all = servers.iter().map(describe).collect::<Vec<_>>().join(", ");
-    match meant[..] {
-        [server] => Ok(server),
-        [] if servers.is_empty() => bail!("no server of the volume is running"),
-        [] => bail!("no running server is named \"{name}\": expected one of {all}"),
-        _ => bail!("several servers are named \"{name}\": give the address of one of {all}"),
-    }
-}
-
-async fn wait_until_writer(list: &ServerList, replica: &ServerReport) -> Result<ServerReport> {
-    let mut last_progress = Instant::now();
-    loop {
-        tokio::time::sleep(POLL).await;
-        // The order is on its way, so a lack of nodes only means that there is no news.
-        let mut servers = list.servers().await.unwrap_or_default().into_iter();
-        match servers.find(|server| server.compute == replica.compute) {
-            Some(server) if !server.is_replica() => return Ok(server),
-            Some(server) if server.claim.is_none() => {}
-            // It has claimed the volume, or is silent while it restarts.
-            _ => last_progress = Instant::now(),
-        }
-        if last_progress.elapsed() >= CLAIM_PATIENCE {
-            bail!(
-                "{} is still a replica: see its log. It needs four storage nodes, and a token that allows writing",
-                replica.name
-            );
-        }
-    }
 }
 
 fn force_next_start(invocation: &Invocation<'_>, pgdata: &Path) -> Result<()> {
@@ -217,30 +125,4 @@ fn force_next_start(invocation: &Invocation<'_>, pgdata: &Path) -> Result<()> {
     print_text(&format!(
         "The next start of {dir} takes the volume: pg_ctl -D {dir} start (or restart, if it is running)\n"
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use quorum::succession::ServerState;
-    use types::ComputeId;
-
-    use super::*;
-
-    /// Debian names every cluster `15/main`.
-    #[test]
-    fn servers_of_the_same_name_are_told_apart_by_address_or_compute() {
-        let servers = ["db1", "db2"].map(|host| ServerReport {
-            name: "15/main".to_owned(),
-            host: Some(host.to_owned()),
-            port: 5432,
-            ..ServerReport::new(ComputeId::random(), ServerState::Streaming)
-        });
-        let said = find(&servers, "15/main").unwrap_err().to_string();
-        assert!(said.contains("several") && said.contains("db2:5432"), "{said}");
-        assert_eq!(find(&servers, "db2:5432").unwrap(), &servers[1]);
-        assert_eq!(
-            find(&servers, &servers[0].compute.to_string()).unwrap(),
-            &servers[0]
-        );
-    }
 }

@@ -14,7 +14,6 @@ pub mod pki;
 mod quota;
 mod rebuild;
 mod rename;
-mod replace;
 pub mod replica;
 mod settings;
 mod shares;

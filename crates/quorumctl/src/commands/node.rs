@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use clap::Subcommand;
-use client::{NodeAdmin, NodeHealth, NodeReport, NodeStatus, SegmentStatus, Transport};
+use client::{NodeHealth, NodeReport, NodeStatus, SegmentStatus};
 use futures::future::join_all;
+use operations::replace;
+use operations::survey::{Survey, health};
 use quorum::segment::SegmentState;
 use serde::Serialize;
 use types::{SegmentMember, Share};
 
-use super::replace;
+use super::heal;
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text, report_problems, table, warn_of_expiries};
-use crate::survey::Survey;
 
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
@@ -46,13 +47,19 @@ pub enum NodeCommand {
 pub async fn run(invocation: &Invocation<'_>, command: &NodeCommand) -> Result<bool> {
     match command {
         NodeCommand::Status => status(invocation).await,
-        NodeCommand::Replace { node, with } => replace::replace(invocation, node, with.as_deref()).await,
-        NodeCommand::Drain { node, undo } => replace::drain(invocation, node, *undo).await,
+        NodeCommand::Replace { node, with } => heal::print(
+            invocation,
+            &replace::replace(invocation.context(), node, with.as_deref()).await?,
+        ),
+        NodeCommand::Drain { node, undo } => heal::print(
+            invocation,
+            &replace::drain(invocation.context(), node, *undo).await?,
+        ),
     }
 }
 
 async fn status(invocation: &Invocation<'_>) -> Result<bool> {
-    let survey = Survey::query(invocation).await?;
+    let survey = Survey::query(invocation.context()).await?;
     let (reports, transport) = (&survey.nodes(), &survey.own().config.transport);
     let healths = join_all(reports.iter().map(|report| health(report, transport))).await;
     let (mut rows, mut problems) = (Vec::new(), survey.problems());
@@ -80,16 +87,6 @@ async fn status(invocation: &Invocation<'_>) -> Result<bool> {
         }
     }
     Ok(report_problems(&problems) && rows.iter().all(|row| row.is_well))
-}
-
-/// Asks only a node that has answered before.
-pub(super) async fn health(report: &NodeReport, transport: &Transport) -> Option<NodeHealth> {
-    report.status()?;
-    NodeAdmin::new(&report.address, transport)
-        .ok()?
-        .health()
-        .await
-        .ok()?
 }
 
 /// One segment, or a node that reports none. LSNs are numbers, as in the protocol.

@@ -8,11 +8,11 @@ use api::Layout;
 use clap::Args;
 use client::{locate_volume, set_quota};
 use input::Size;
-use quorum::quota::QuotaUsage;
+use operations::text::quota;
 use serde_json::json;
 
 use crate::invocation::Invocation;
-use crate::output::{bytes, print_json, print_text};
+use crate::output::{print_json, print_text};
 
 /// The value of `--quota`: a number of bytes, or none.
 #[derive(Clone, Copy, Debug)]
@@ -54,19 +54,7 @@ pub async fn run(invocation: &Invocation<'_>, flags: &SetFlags) -> Result<bool> 
             "quota_used_bytes": usage.and_then(|usage| usage.used_bytes),
         }))?;
     } else {
-        print_text(&format!("The quota of volume {volume} is {}.\n", describe(usage)))?;
+        print_text(&format!("The quota of volume {volume} is {}.\n", quota(usage)))?;
     }
     Ok(true)
-}
-
-pub fn describe(usage: Option<QuotaUsage>) -> String {
-    let Some(usage) = usage else {
-        return "none".to_owned();
-    };
-    let limit = bytes(usage.limit_bytes.get());
-    match usage.used_bytes.map(bytes) {
-        Some(used) if usage.is_exceeded() => format!("{limit} (exceeded: {used} used)"),
-        Some(used) => format!("{limit} ({used} used)"),
-        None => limit,
-    }
 }

@@ -18,14 +18,18 @@ pub struct Rename {
 impl Rename {
     /// Resolves `--volume`, which is the volume's former name if the command is repeated.
     pub async fn resolve_volume(&self, invocation: &Invocation<'_>, text: &str) -> Result<VolumeId> {
-        match invocation.resolve_volume(text).await {
+        match invocation.context().resolve_volume(text).await {
             Err(error) => self.renamed_from(invocation, text).await.ok_or(error),
             found => found,
         }
     }
 
     async fn renamed_from(&self, invocation: &Invocation<'_>, former_name: &str) -> Option<VolumeId> {
-        let volume = invocation.resolve_volume(&self.name.to_string()).await.ok()?;
+        let volume = invocation
+            .context()
+            .resolve_volume(&self.name.to_string())
+            .await
+            .ok()?;
         let chosen = Invocation {
             volume: Some(volume),
             ..invocation.clone()
@@ -39,7 +43,10 @@ impl Rename {
 pub async fn run(invocation: &Invocation<'_>, Rename { name }: &Rename) -> Result<bool> {
     let config = invocation.config()?;
     let located = locate_volume(&config).await?;
-    invocation.check_name_is_free(name, Some(located.volume)).await?;
+    invocation
+        .context()
+        .check_name_is_free(name, Some(located.volume))
+        .await?;
     let renamed = rename_volume(&located, name, &config.transport).await?;
     for node in &renamed.remaining {
         eprintln!(

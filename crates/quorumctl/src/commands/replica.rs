@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
-use client::{ServerList, observe_volume};
+use client::observe_volume;
+use operations::failover::{follower_readiness, server_list};
+use operations::text::address;
 use pgdata::ReplicaSettings;
 use quorum::succession::{MAX_NAME_BYTES, Readiness, ServerReport};
 use serde::Serialize;
-use types::VolumeId;
 
 use super::compute::{DirectoryFlags, inheritance, new_directory};
 use super::wal::restore_command;
@@ -131,7 +132,7 @@ async fn make(invocation: &Invocation<'_>, create: &Create) -> Result<bool> {
 }
 
 async fn list(invocation: &Invocation<'_>) -> Result<bool> {
-    let (list, source) = server_list(invocation).await?;
+    let (list, source) = server_list(invocation.context()).await?;
     let servers = list.servers().await?;
     let replicas = servers.iter().filter(|server| server.is_replica());
     if invocation.json {
@@ -168,22 +169,6 @@ async fn list(invocation: &Invocation<'_>) -> Result<bool> {
     let notes: String = waiting.chain([describe(&readiness)]).collect();
     print_text(&format!("{}\n{writer}\n{notes}", table(&header, &rows)))?;
     Ok(true)
-}
-
-/// Returns the verdict on a follower of `source`, none of whose replicas takes over.
-pub fn follower_readiness(source: VolumeId) -> Readiness {
-    Readiness {
-        fit: Some(false),
-        successors: Vec::new(),
-        reasons: vec![follower_reason(source)],
-        warnings: Vec::new(),
-    }
-}
-
-pub fn follower_reason(source: VolumeId) -> String {
-    format!(
-        "the volume is a follower of volume {source}: to make it the primary, use quorumctl follower switchover"
-    )
 }
 
 /// Returns the verdict and its reasons as lines.
@@ -237,17 +222,4 @@ fn text_row(replica: &ServerReport) -> Vec<String> {
         .to_owned(),
         replica.release().unwrap_or("unknown").to_owned(),
     ]
-}
-
-/// Connects to the nodes of the volume, which list its servers. Also returns the volume that it follows.
-pub async fn server_list(invocation: &Invocation<'_>) -> Result<(ServerList, Option<VolumeId>)> {
-    let config = invocation.config()?;
-    let volume = observe_volume(&config).await?;
-    let source = volume.membership.source().map(|source| source.volume);
-    Ok((ServerList::new(volume, &config.transport)?, source))
-}
-
-/// Returns a server's `host:port`.
-pub fn address(server: &ServerReport) -> String {
-    format!("{}:{}", server.host.as_deref().unwrap_or("local"), server.port)
 }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use client::{LocatedVolume, NodeReport};
 use serde::Serialize;
-use types::{Membership, NodeName, Share, Way};
+use types::{NodeName, Share};
 
 use crate::output::{bytes, table};
 
@@ -89,10 +89,4 @@ impl ShareRow {
         });
         table(&["SHARE", "PAGES", "ZONES", "HOLDERS"], &Vec::from_iter(cells))
     }
-}
-
-/// Whether a member joins or leaves, be it a voter or a page member.
-pub fn is_changing(membership: &Membership) -> bool {
-    let mut members = membership.all_members();
-    members.any(|member| member.way != Way::Stays)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::{ClientConfig, running_writer};
+use operations::volume_tokens;
 use serde_json::json;
 use token::TokenFile;
 use types::{PgMajor, VolumeId, VolumeName};
@@ -15,7 +16,6 @@ use super::follower::guards::{refuse_follower, warn_of_followers};
 use crate::invocation::Invocation;
 use crate::output::{ask, bytes, print_json, print_text};
 use crate::upgrade::{Effort, Programs, Upgrade};
-use crate::volume_tokens;
 
 #[derive(Args, Debug)]
 pub struct UpgradeFlags {

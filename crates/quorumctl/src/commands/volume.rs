@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use api::Regions;
 use clap::Subcommand;
 use client::{LocateError, LocatedVolume, SegmentStatus, locate_volume, with_name_lock};
+use operations::survey::missing_copies;
 use quorum::QuorumSet;
 use quorum::quota::QuotaUsage;
 use quorum::segment::SegmentState;
@@ -27,7 +28,6 @@ use super::volumes::{self, Create, Delete};
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text, report_problems, table};
 use crate::regions;
-use crate::survey::missing_copies;
 
 #[derive(Subcommand, Debug)]
 pub enum VolumeCommand {
@@ -304,7 +304,7 @@ impl VolumeRow {
             ("held by", owner),
             ("epoch", self.epoch.to_string()),
             ("VDL", Lsn(self.vdl).to_string()),
-            ("quota", quota::describe(usage)),
+            ("quota", operations::text::quota(usage)),
             (
                 "writable",
                 match self.is_writable {

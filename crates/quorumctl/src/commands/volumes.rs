@@ -9,6 +9,7 @@ use client::{
     ListedVolume, LocatedVolume, NodeReport, SegmentStatus, VolumeList, create_volume_with_shares, probe,
     set_quota,
 };
+use operations::survey::Survey;
 use quorum::segment::{ANY_CLUSTER, SegmentState};
 use serde::Serialize;
 use serde_json::json;
@@ -20,7 +21,6 @@ use super::shares::{ArchiveFlag, CONSEQUENCES};
 use crate::invocation::Invocation;
 use crate::output::{ask, bytes, print_json, print_text, report_problems, table};
 use crate::regions;
-use crate::survey::Survey;
 
 #[derive(Args, Debug)]
 pub struct Create {
@@ -130,7 +130,7 @@ impl ListRow {
 }
 
 pub async fn list(invocation: &Invocation<'_>) -> Result<bool> {
-    let survey = Survey::query(invocation).await?;
+    let survey = Survey::query(invocation.context()).await?;
     let reports = survey.reports();
     let mut rows: Vec<ListRow> = VolumeList::of(&reports)
         .0
@@ -165,7 +165,10 @@ pub async fn create(invocation: &Invocation<'_>, create: &Create) -> Result<bool
         config.volume = Some(token.volume()?);
     }
     if let Some(name) = &create.name {
-        invocation.check_name_is_free(name, config.volume).await?;
+        invocation
+            .context()
+            .check_name_is_free(name, config.volume)
+            .await?;
     }
     if create.shares > ShareCount::ONE {
         create.archive.check(&probe(&config).await?)?;

@@ -57,7 +57,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &WalCommand) -> Result<bo
 }
 
 async fn fetch_archived(invocation: &Invocation<'_>, wanted: &Fetch) -> Result<bool> {
-    let archive = wanted.source.open(invocation).await?;
+    let archive = wanted.source.get().open(invocation.context()).await?;
     if wanted.abort_on_error {
         archive.check_wal_file(&wanted.name).await?;
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use agent::messages::Credentials;
 use anyhow::{Context, Result, ensure};
 use api::{DatabaseName, KeyPair, NodeCredentials, Route, Routes};
-use quorumctl::authority::{Issued, Subject, sign_certificate, sign_token};
+use operations::authority::{Issued, Subject, sign_certificate, sign_token};
 use ring::digest::{SHA256, digest};
 use tls::Certificate;
 use token::{Claims, Role};

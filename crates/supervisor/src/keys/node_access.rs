@@ -1,4 +1,4 @@
-//! The supervisor's own credentials for the nodes. They are files, because `quorumctl` uses them too.
+//! The supervisor's own credentials for the nodes.
 //!
 //! ```text
 //! credentials/observer.pem    with a node's rights, to list all volumes; valid for no real host
@@ -8,12 +8,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::Result;
 use client::{ClientConfig, Timeouts, Transport};
+use operations::authority::{Subject, sign_certificate, sign_token};
 use pgdata::write_atomically;
-use quorumctl::authority::{Subject, sign_certificate, sign_token};
 use time::Duration;
 use tls::{Tls, TlsFiles};
 use token::{Claims, Role, TokenFile};
@@ -31,7 +30,7 @@ pub struct NodeAccess {
     nodes: Vec<String>,
     authority: Option<PathBuf>,
     directory: PathBuf,
-    certificates: Renewed<&'static str, (TlsFiles, Tls)>,
+    certificates: Renewed<&'static str, Tls>,
     tokens: Renewed<VolumeId, TokenFile>,
 }
 
@@ -60,7 +59,7 @@ impl NodeAccess {
                 quorum: QUORUM_TIMEOUT,
                 ..Timeouts::default()
             },
-            tls: self.certificate(volume)?.map(|(_, tls)| tls),
+            tls: self.certificate(volume)?,
             token: volume.map_or(Ok(None), |volume| self.token(volume))?,
         };
         Ok(ClientConfig {
@@ -68,23 +67,6 @@ impl NodeAccess {
             volume,
             transport,
         })
-    }
-
-    /// Gives `quorumctl` the same configuration.
-    pub fn add_flags(&self, command: &mut Command, volume: Option<VolumeId>) -> Result<()> {
-        command.args(["--nodes", &self.nodes.join(",")]);
-        if let Some((files, _)) = self.certificate(volume)? {
-            command.arg("--tls-ca").arg(files.authority);
-            command.arg("--tls-cert").arg(files.certificate);
-            command.arg("--tls-key").arg(files.key);
-        }
-        if let Some(volume) = volume {
-            command.args(["--volume", &volume.to_string()]);
-            if let Some(token) = self.token(volume)? {
-                command.arg("--token").arg(token.path());
-            }
-        }
-        Ok(())
     }
 
     /// Returns `None` if the nodes have no TLS.
@@ -119,7 +101,7 @@ impl NodeAccess {
         self.directory.join(format!("{volume}.token"))
     }
 
-    fn certificate(&self, volume: Option<VolumeId>) -> Result<Option<(TlsFiles, Tls)>> {
+    fn certificate(&self, volume: Option<VolumeId>) -> Result<Option<Tls>> {
         let Some(authority) = &self.authority else {
             return Ok(None);
         };
@@ -140,7 +122,7 @@ impl NodeAccess {
                 certificate: path.clone(),
                 key: path,
             };
-            Ok((files.clone(), Tls::load(files)?))
+            Ok(Tls::load(files)?)
         };
         let terms = Terms::current(LIFETIME, &authority_files(authority));
         self.certificates.get(name, &terms, issue).map(Some)

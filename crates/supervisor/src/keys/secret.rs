@@ -13,8 +13,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use operations::authority::new_authority;
 use pgdata::write_durably;
-use quorumctl::authority::new_authority;
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 

@@ -11,7 +11,7 @@ use super::{Keys, Options};
 fn site() -> (TempDir, Options) {
     let root = tempfile::tempdir().unwrap();
     let authority = root.path().join("pki");
-    quorumctl::authority::init(&authority).unwrap();
+    operations::authority::init(&authority).unwrap();
     let options = Options {
         directory: root.path().join("keys"),
         data_dir: root.path().join("data"),
@@ -100,7 +100,7 @@ fn credentials_stay_equal_until_their_authority_is_replaced() {
     assert_eq!(current(), first);
     fs::remove_dir_all(root.path().join("pki")).unwrap();
     assert_eq!(current(), first);
-    quorumctl::authority::init(&root.path().join("pki")).unwrap();
+    operations::authority::init(&root.path().join("pki")).unwrap();
     assert!(current().0 != first.0 && current().1 != first.1);
 }
 

@@ -215,7 +215,7 @@ impl Volumes {
             Source::Present(original) => {
                 with_name_lock(&config, name, self.make_clone(intent.volume, name, *original)).await
             }
-            // quorumctl locks the name itself.
+            // A clone and a restore lock the name themselves.
             Source::Past(original, time) => {
                 return self.make_past(intent.volume, name, *original, time).await;
             }

@@ -1,21 +1,20 @@
-//! The findings of `quorumctl doctor`, with what only the supervisor knows.
+//! The findings of the doctor, with what only the supervisor knows.
 
 use std::time::{Duration, Instant};
 
 use api::{Diagnosis, Finding, FindingStatus, Problem};
 use jiff::Timestamp;
+use operations::Context;
+use operations::doctor::{self, Check};
 use types::VolumeId;
 
 use super::Volumes;
 use super::catalog::Catalog;
 use super::handle::OTHER_KEYS_REMEDY;
-use super::quorumctl::run;
 
 /// How long to answer with the last diagnosis.
 const MAX_AGE: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_mins(2);
-const VOLUME_CHECKS: [&str; 4] = ["copies", "successor", "settings", "archive"];
-const CREDENTIALS: &str = "credentials";
 
 impl Volumes {
     /// Examines all nodes and volumes. Opens no segment.
@@ -29,24 +28,27 @@ impl Volumes {
         {
             return Ok(diagnosis.clone());
         }
-        let mut command = self.quorumctl(None)?;
-        command.args(["doctor", "--leave-closed"]);
-        let outcome = tokio::time::timeout(TIMEOUT, run(self.with_archive_flags(command))).await;
-        let outcome = outcome
+        let request = doctor::Request {
+            leave_closed: true,
+            archive: self.archive(),
+            ..doctor::Request::default()
+        };
+        let examine = async move |context: Context<'_>| doctor::run(context, &request).await;
+        let report = tokio::time::timeout(TIMEOUT, self.operate(None, examine))
+            .await
             .map_err(|_| Problem::unavailable("the examination takes too long: run quorumctl doctor"))??;
-        let findings = serde_json::from_value(outcome.json["findings"].clone())
-            .map_err(|_| Problem::unavailable(outcome.message))?;
         let diagnosis = Diagnosis {
             checked_at_ms: Timestamp::now().as_millisecond().unsigned_abs(),
-            findings: amend(findings, &self.catalog()),
+            findings: amend(report.findings, &self.catalog()),
         };
         *last = Some((Instant::now(), diagnosis.clone()));
         Ok(diagnosis)
     }
 }
 
-fn amend(mut findings: Vec<Finding>, catalog: &Catalog) -> Vec<Finding> {
-    findings.retain(|finding| is_relevant(finding, catalog));
+fn amend(mut found: Vec<doctor::Finding>, catalog: &Catalog) -> Vec<Finding> {
+    found.retain(|finding| is_relevant(finding, catalog));
+    let mut findings = Vec::from_iter(found.into_iter().map(Finding::from));
     for finding in &mut findings {
         // An adopted volume may have another name than its database.
         if let Some(record) = finding.volume.and_then(|volume| catalog.get(VolumeId(volume))) {
@@ -54,7 +56,7 @@ fn amend(mut findings: Vec<Finding>, catalog: &Catalog) -> Vec<Finding> {
         }
     }
     let renewed = Finding {
-        check: CREDENTIALS.to_owned(),
+        check: Check::Credentials.name(),
         status: FindingStatus::Ok,
         volume: None,
         volume_name: None,
@@ -68,20 +70,20 @@ fn amend(mut findings: Vec<Finding>, catalog: &Catalog) -> Vec<Finding> {
         remedy: Some(OTHER_KEYS_REMEDY.to_owned()),
         ..renewed.clone()
     }));
-    if findings.iter().all(|finding| finding.check != CREDENTIALS) {
+    if findings.iter().all(|finding| finding.check != renewed.check) {
         findings.push(renewed);
     }
     findings
 }
 
-fn is_relevant(finding: &Finding, catalog: &Catalog) -> bool {
+fn is_relevant(finding: &doctor::Finding, catalog: &Catalog) -> bool {
     let mut records = catalog.records();
     match finding.volume {
-        Some(volume) => !catalog.deleted.contains(&VolumeId(volume)),
+        Some(volume) => !catalog.deleted.contains(&volume),
         // The finding is that there is no volume.
-        None if VOLUME_CHECKS.contains(&finding.check.as_str()) => records.next().is_some(),
+        None if Check::OF_A_VOLUME.contains(&finding.check) => records.next().is_some(),
         // The warning about a server's credential names its volume.
-        None if finding.check == CREDENTIALS => !records
+        None if finding.check == Check::Credentials => !records
             .any(|record| record.policy.is_managed && finding.message.contains(&record.volume.to_string())),
         None => true,
     }

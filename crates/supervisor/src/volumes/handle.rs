@@ -26,7 +26,7 @@ pub(super) const OTHER_KEYS_REMEDY: &str = "restore the former keys, remove keys
 #[derive(Clone, Debug)]
 pub struct Options {
     pub data_dir: PathBuf,
-    /// The path of the program.
+    /// Not used.
     pub quorumctl: PathBuf,
     /// How long a survey waits for a node, beyond the time for connecting.
     pub node_timeout: Duration,

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use api::{CopyState, Problem};
 use client::{LocatedVolume, rank_successors};
+use operations::Context;
 use quorum::segment::SegmentState;
 use quorum::writer::heal::Cause;
 use tokio::task::JoinHandle;
 use types::{SegmentId, SegmentMember, VolumeId, Way};
 
 use super::Volumes;
-use super::quorumctl::run;
+use super::runner::only_result;
 use super::storage::state;
 use super::survey::Survey;
 use crate::record::Stage;
@@ -77,13 +78,8 @@ impl Volumes {
     async fn heal(&self, volume: VolumeId, replace_after: Duration) -> Result<(), Problem> {
         // Two maintainers would take the volume from each other.
         self.0.steps.cancel(volume);
-        let mut command = self.quorumctl(Some(volume))?;
-        command.args(["heal", "--replace-after", &replace_after.as_secs().to_string()]);
-        let outcome = run(command).await?;
-        let result = outcome.json[0]["result"].as_str().unwrap_or(&outcome.message);
-        if !outcome.is_success {
-            return Err(Problem::unavailable(result));
-        }
+        let heal = async move |context: Context<'_>| operations::heal::run(context, replace_after).await;
+        let result = only_result(self.operate(Some(volume), heal).await?)?;
         tracing::info!(%volume, "healing has ended: {result}");
         Ok(())
     }

@@ -9,7 +9,7 @@
 //! * `layout`: quotas and shares
 //! * `growth`, `steps`: splits and moves
 //! * `regions`, `relays`: the roles of volumes, and the relays of followers
-//! * `quorumctl`: runs that program
+//! * `runner`: runs the procedures of `operations`
 
 mod catalog;
 mod create;
@@ -20,10 +20,10 @@ mod handle;
 mod healing;
 mod layout;
 mod point_in_time;
-mod quorumctl;
 mod regions;
 mod relays;
 mod rivals;
+mod runner;
 mod servers;
 mod steps;
 mod storage;
@@ -32,3 +32,4 @@ mod survey;
 pub use handle::{Options, Volumes};
 pub use layout::{WantedShares, check_quota};
 pub use point_in_time::resolve_time;
+pub(crate) use runner::OPERATION_THREAD;

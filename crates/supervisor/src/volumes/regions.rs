@@ -29,7 +29,7 @@ impl Volumes {
     pub fn regions(&self, volume: VolumeId) -> Regions {
         let survey = self.0.last_survey.lock().clone();
         let located = survey.as_ref().and_then(|survey| survey.located.get(&volume));
-        located.map(quorumctl::regions::describe).unwrap_or_default()
+        located.map(operations::regions::describe).unwrap_or_default()
     }
 
     /// Returns the record of a source that is a database. Its `password_generation` is 0 if its supervisor has another secret.

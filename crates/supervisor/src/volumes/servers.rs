@@ -11,7 +11,6 @@ use quorum::succession::ServerReport;
 use types::{ComputeId, VolumeId};
 
 use super::Volumes;
-use super::quorumctl::run;
 
 /// How long to use the connections to a volume's members, which may be replaced.
 const LIST_LIFETIME: Duration = Duration::from_mins(1);
@@ -84,10 +83,14 @@ impl Volumes {
     /// Returns when the replica `to` has become the writer.
     ///
     /// # Errors
-    /// `unavailable` if it is not running, is not fit, or has not taken over within a minute.
+    /// `conflict` if it is not fit; `unavailable` if it is not running, or has not taken over within a minute.
     pub async fn failover(&self, volume: VolumeId, to: ComputeId) -> Result<(), Problem> {
-        let mut command = self.quorumctl(Some(volume))?;
-        command.args(["failover", "--to", &to.to_string()]);
-        run(command).await?.check()
+        const TIMEOUT: Duration = Duration::from_mins(1);
+        self.operate(Some(volume), async move |context| {
+            operations::failover::hand_over(context, &to.to_string(), false, TIMEOUT)
+                .await
+                .map(drop)
+        })
+        .await
     }
 }

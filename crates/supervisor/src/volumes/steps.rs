@@ -1,20 +1,22 @@
 //! Runs splits and moves, at most one for each volume, and keeps what users should know about them.
 //!
-//! `quorumctl` does the work. It sends its orders and the nodes' addresses to a running writer, and holds a sleeping volume itself,
+//! A step sends its orders and the nodes' addresses to a running writer, and holds a sleeping volume itself,
 //! without a lease. So no database wakes for a step, and no wake waits for one.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use api::Problem;
-use client::locate_volume;
+use client::{SplitPlan, locate_volume, locate_with_spares, split_volume};
+use operations::Context;
+use operations::replace::replace;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use types::{ShareCount, VolumeId};
 
 use super::Volumes;
 use super::layout::is_splitting;
-use super::quorumctl::run;
+use super::runner::only_result;
 use crate::decide::growth::Step;
 
 /// How long to show a failure. A step that is still needed is repeated sooner.
@@ -53,7 +55,7 @@ impl Steps {
         )
     }
 
-    /// Ends a step's process. The next holder of the volume continues a change that has begun.
+    /// Ends a step. The next holder of the volume continues a change that has begun.
     pub fn cancel(&self, volume: VolumeId) {
         if let Some((_, task)) = self.0.lock().running.remove(&volume) {
             task.abort();
@@ -162,24 +164,21 @@ impl Volumes {
     }
 
     async fn carry_out(&self, volume: VolumeId, step: &Step) -> Result<(), Problem> {
-        let mut command = self.quorumctl(Some(volume))?;
-        match step {
+        match step.clone() {
             // The question of the archive was settled when the user chose shares.
-            Step::Split(count) => command.args([
-                "volume",
-                "split",
-                "--without-archive",
-                "--shares",
-                &count.to_string(),
-            ]),
-            Step::Move { from, address, .. } => {
-                command.args(["node", "replace", "--with", address, "--", &from.0])
+            Step::Split(count) => {
+                let split = async move |context: Context<'_>| {
+                    let config = context.config()?;
+                    SplitPlan::of(&locate_with_spares(&config).await?, count)?;
+                    Ok(split_volume(&config, count, &|text| context.progress(text)).await?)
+                };
+                self.operate(Some(volume), split).await.map(drop)
             }
-        };
-        let outcome = run(command).await?;
-        match outcome.json[0]["result"].as_str() {
-            Some(result) if !outcome.is_success => Err(Problem::unavailable(result)),
-            _ => outcome.check(),
+            Step::Move { from, address, .. } => {
+                let replace =
+                    async move |context: Context<'_>| replace(context, &from.0, Some(&address)).await;
+                only_result(self.operate(Some(volume), replace).await?).map(drop)
+            }
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 use archive::{ArchiveError, VolumeArchive};
+use operations::archive::health::{report, volume_end};
+use operations::archive::source::locate;
 use types::Lsn;
 
-use super::health::{report, volume_end};
-use super::source::locate;
 use crate::invocation::Invocation;
 
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub async fn compare(invocation: &Invocation<'_>, archive: &VolumeArchive) -> Re
         eprintln!("quorumctl: the archive is not compared with its volume: {why}");
         Ok(Comparison::default())
     };
-    let located = match locate(invocation, archive.identity.volume).await {
+    let located = match locate(invocation.context(), archive.identity.volume).await {
         Ok(located) => located,
         Err(error) => return skip(&format!("{error:#}")),
     };

@@ -6,10 +6,10 @@ use anyhow::{Context, Result, bail, ensure};
 use archive::{ArchiveError, ListedArchive};
 use clap::Args;
 use client::{LocateError, locate_volume, probe};
+use operations::archive::health::report;
 use serde_json::json;
 
 use super::Source;
-use super::health::report;
 use crate::invocation::Invocation;
 use crate::output::{ask, bytes, print_json, print_text};
 
@@ -30,7 +30,7 @@ pub async fn run(invocation: &Invocation<'_>, flags: &DeleteFlags) -> Result<boo
     let volume = volume.context(
         "name the archive to delete with --from and --volume; `quorumctl archive list` shows them",
     )?;
-    let (archive, _) = flags.source.store(invocation).await?;
+    let (archive, _) = flags.source.get().store(invocation.context()).await?;
     let listed = archive
         .describe(volume)
         .await?

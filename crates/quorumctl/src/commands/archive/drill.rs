@@ -5,6 +5,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use operations::archive::journal::{DrillNote, Journal};
+use operations::archive::restore::{Restored, Restoring};
 use serde_json::json;
 use types::PgMajor;
 
@@ -12,8 +14,7 @@ use super::compare::compare;
 use super::drill_cleanup::{clean_up, clean_up_ended_drills};
 use super::drill_server::Server;
 use super::interrupt::interruptible;
-use super::journal::{DrillNote, Journal};
-use super::restore::{RestoreFlags, Restored, Restoring};
+use super::restore::RestoreFlags;
 use crate::commands::compute::{DirectoryFlags, new_directory};
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
@@ -42,7 +43,7 @@ pub async fn run(invocation: &Invocation<'_>, drill: &Drill) -> Result<bool> {
         "PostgreSQL does not run as root: run the drill as another account, such as postgres"
     );
     clean_up_ended_drills(invocation).await?;
-    let archive = drill.flags.source.open(invocation).await?;
+    let archive = drill.flags.source.get().open(invocation.context()).await?;
     let major = archive.identity.facts.pg_major;
     let bindir = drill
         .bindir
@@ -66,15 +67,15 @@ pub async fn run(invocation: &Invocation<'_>, drill: &Drill) -> Result<bool> {
         is_token_issued: drill.flags.new_token.is_none(),
     };
     let restoring = Restoring {
-        invocation,
-        flags: &drill.flags,
+        context: invocation.context(),
+        request: &drill.flags.request(),
         archive,
         name: None,
         new_volume: None,
         drill: Some(note.clone()),
         follows: None,
     };
-    let journal = Journal::for_drill()?;
+    let journal = Journal::for_drill(invocation.context())?;
     let outcome = interruptible(async {
         let restored = restoring.run(&journal).await?;
         let seconds = check(

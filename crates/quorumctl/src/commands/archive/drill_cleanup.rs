@@ -2,16 +2,16 @@
 
 use anyhow::{Result, ensure};
 use client::{ClientConfig, VolumeList, delete_volume, probe};
+use operations::archive::journal::{Choices, Journal};
+use operations::archive::restore::prepare;
 
 use super::drill_server::Server;
-use super::journal::{Choices, Journal};
-use super::restore::prepare;
 use crate::invocation::Invocation;
 
 /// Cleans up after this user's earlier drills on the same nodes.
 pub async fn clean_up_ended_drills(invocation: &Invocation<'_>) -> Result<()> {
     let addresses = invocation.addresses()?;
-    for journal in Journal::of_ended_drills()? {
+    for journal in Journal::of_ended_drills(invocation.context())? {
         if let Some(Choices {
             volume,
             drill: Some((note, _)),

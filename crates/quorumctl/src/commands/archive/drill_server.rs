@@ -8,9 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use operations::archive::journal::DrillNote;
 use types::{PgMajor, VolumeId};
-
-use super::journal::DrillNote;
 
 /// It only names the Unix socket, which is in a directory of its own.
 const PORT: &str = "5432";

@@ -2,15 +2,16 @@
 
 use anyhow::{Result, bail, ensure};
 use archive::ArchiveError;
+use operations::archive::source::ask_nodes;
 use serde_json::json;
 
-use super::source::{Source, ask_nodes};
+use super::Source;
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
 
 pub async fn run(invocation: &Invocation<'_>, source: &Source) -> Result<bool> {
-    let (located, report) = ask_nodes(invocation).await?;
-    let ((archive, _), volume) = (source.store(invocation).await?, located.volume);
+    let (located, report) = ask_nodes(invocation.context()).await?;
+    let ((archive, _), volume) = (source.get().store(invocation.context()).await?, located.volume);
     match archive.open(volume).await {
         Err(ArchiveError::NoVolume(_)) => {}
         Err(error @ (ArchiveError::Missing(_) | ArchiveError::Damaged { .. })) => {

@@ -9,7 +9,7 @@ use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text, table};
 
 pub async fn run(invocation: &Invocation<'_>, source: &Source) -> Result<bool> {
-    let (archive, _) = source.store(invocation).await?;
+    let (archive, _) = source.get().store(invocation.context()).await?;
     let mut all = archive.list().await?;
     all.sort_by_key(|listed| (listed.name.clone(), listed.archived_at));
     if invocation.json {

@@ -1,25 +1,20 @@
 //! `quorumctl archive status` and `verify`.
 
-use std::time::{Duration, Instant};
-
-use anyhow::{Result, bail};
+use anyhow::Result;
 use archive::Timestamp;
 use clap::Args;
-use client::LocatedVolume;
 use input::Seconds;
+use operations::archive::health::{archive_health, lack_of_snapshot, volume_end};
+use operations::archive::progress::Progress;
+use operations::archive::source::report_of_nodes;
 use serde::Serialize;
 use serde_json::json;
-use types::{ArchiveReport, ArchiveSummary, ArchivedShare, Lsn, Share, VolumeId};
+use types::{ArchiveSummary, ArchivedShare, Lsn, Share, VolumeId};
 
+use super::Source;
 use super::compare::compare;
-use super::health::{archive_health, lack_of_snapshot, volume_end};
-use super::progress::Progress;
-use super::source::{Source, ask_nodes};
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text};
-
-/// How often to ask the nodes while waiting.
-const POLL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 pub struct StatusFlags {
@@ -165,7 +160,7 @@ impl StatusRow {
 
 pub async fn status(invocation: &Invocation<'_>, flags: &StatusFlags) -> Result<bool> {
     let row = if flags.source.is_named() {
-        let archive = flags.source.open(invocation).await?;
+        let archive = flags.source.get().open(invocation.context()).await?;
         let compared = compare(invocation, &archive).await?;
         let inventory = archive.inventory().await?;
         let (summary, shares) = archive.summarize_shares(&inventory).await?;
@@ -181,7 +176,7 @@ pub async fn status(invocation: &Invocation<'_>, flags: &StatusFlags) -> Result<
             ..StatusRow::of(archive.identity.volume, archive.url(), summary, &shares)
         }
     } else {
-        let (located, report) = report_of_nodes(invocation, flags.wait.map(|wait| wait.0)).await?;
+        let (located, report) = report_of_nodes(invocation.context(), flags.wait.map(|wait| wait.0)).await?;
         let health = archive_health(&located);
         StatusRow {
             lag_seconds: Some(report.lag.as_secs_f64()),
@@ -204,32 +199,11 @@ pub async fn status(invocation: &Invocation<'_>, flags: &StatusFlags) -> Result<
     Ok(row.gaps == 0 && row.snapshot_lsn.is_some() && row.problem.is_none())
 }
 
-/// With `wait`, returns only when every commit before the call can be restored.
-pub async fn report_of_nodes(
-    invocation: &Invocation<'_>,
-    wait: Option<Duration>,
-) -> Result<(LocatedVolume, ArchiveReport)> {
-    let (began, mut wanted) = (Instant::now(), Lsn::MAX);
-    loop {
-        let (located, report) = ask_nodes(invocation).await?;
-        wanted = volume_end(&located).map_or(wanted, |end| end.min(wanted));
-        let is_reached = report.summary.archived_lsn >= wanted && report.summary.snapshot_lsn.is_some();
-        match wait.filter(|_| !is_reached) {
-            None => return Ok((located, report)),
-            Some(wait) if began.elapsed() < wait => tokio::time::sleep(POLL).await,
-            Some(_) => bail!(
-                "a restore cannot reach the end of the volume yet: {}",
-                archive_health(&located)
-                    .problem
-                    .as_deref()
-                    .unwrap_or("the nodes report no problem")
-            ),
-        }
-    }
-}
-
 pub async fn verify(invocation: &Invocation<'_>, source: &Source) -> Result<bool> {
-    let (archive, progress) = (source.open(invocation).await?, Progress::new("reading"));
+    let (archive, progress) = (
+        source.get().open(invocation.context()).await?,
+        Progress::new(invocation.context(), "reading"),
+    );
     let mut found = archive
         .verify(&|done, total| progress.report(done, total))
         .await?;

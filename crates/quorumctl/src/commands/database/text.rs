@@ -7,7 +7,6 @@ use archive::Timestamp;
 use quorum::quota::QuotaUsage;
 use serde::Serialize;
 
-use crate::commands::quota;
 use crate::output::{bytes, table};
 use crate::regions;
 
@@ -159,7 +158,7 @@ fn limits(layout: &Layout) -> String {
             limit_bytes,
             used_bytes: layout.quota_used_bytes,
         });
-    field("quota", [quota::describe(usage)]) + &field("shares", [layout.share_count])
+    field("quota", [operations::text::quota(usage)]) + &field("shares", [layout.share_count])
 }
 
 fn shares(shares: &[ShareCopies]) -> String {

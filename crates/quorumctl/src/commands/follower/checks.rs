@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{ClientConfig, LocatedVolume, NodeReport, ServerList, load_slots, observe_volume, read_wal};
+use operations::archive::health::archive_health;
 use quorum::follow::FollowerState;
 use token::Role;
-
-use crate::commands::archive::health::archive_health;
 
 /// The most lag with which to begin, because the database has no writer until the follower has caught up.
 const MAX_LAG: Duration = Duration::from_secs(5);

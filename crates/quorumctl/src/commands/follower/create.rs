@@ -3,16 +3,17 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
-use archive::ArchiveError;
+use archive::{ArchiveError, Target};
 use clap::Args;
 use client::{LocatedVolume, probe};
+use operations::archive::restore::Request;
+use operations::followed::{Followed, check_nodes};
 use serde::Serialize;
 use types::{ShareCount, VolumeId, VolumeName};
 
-use super::seed::{Followed, RestoredSeed, check_nodes};
+use super::seed::RestoredSeed;
 use super::{Volumes, label, own_config};
 use crate::commands::archive::Source;
-use crate::commands::archive::restore::RestoreFlags;
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
 
@@ -66,9 +67,9 @@ pub async fn run(invocation: &Invocation<'_>, command: &Create) -> Result<bool> 
         ..invocation.clone()
     };
     if let Some(of) = &command.of {
-        there.volume = Some(there.resolve_volume(of).await.context("--of")?);
+        there.volume = Some(there.context().resolve_volume(of).await.context("--of")?);
     }
-    let source = Followed::locate(&there).await?;
+    let source = Followed::locate(there.context()).await?;
     there.volume = Some(source.located.volume);
     let name = command.name.clone().or_else(|| source.located.name().cloned());
     let seed = RestoredSeed::open(invocation, &source, name.clone(), None)?;
@@ -78,17 +79,16 @@ pub async fn run(invocation: &Invocation<'_>, command: &Create) -> Result<bool> 
         return print(invocation, &created);
     }
     check_nodes(&probe(&invocation.config()?).await?)?;
-    let archive = command.archive.open(&there).await;
+    let archive = command.archive.get().open(there.context()).await;
     let archive = archive.context("a follower begins as a restore of its source's archive")?;
     let inherited = Some(source.located.membership.share_count).filter(|count| !count.is_one());
-    let flags = RestoreFlags::new(
-        command.archive.clone(),
-        None,
-        command.new_token.clone(),
-        command.shares.or(inherited),
-        command.without_archive,
-    );
-    let restored = seed.restore(archive, &flags, None).await.map_err(explain)?;
+    let request = Request {
+        target: Target::End,
+        new_token: command.new_token.clone(),
+        shares: command.shares.or(inherited),
+        without_archive: command.without_archive,
+    };
+    let restored = seed.restore(archive, &request, None).await.map_err(explain)?;
     let created = Created {
         volume: restored.volume,
         name,

@@ -25,7 +25,6 @@ use quorum::follow::Taker;
 use types::{Owner, SourceVolume, VolumeId};
 
 pub use remove::leave_source;
-pub use seed::Followed;
 
 use crate::invocation::Invocation;
 
@@ -133,7 +132,7 @@ impl Volumes {
     async fn list(&mut self, invocation: &Invocation<'_>) -> Result<Vec<LocatedVolume>> {
         let mut configs = vec![invocation.config()?];
         if invocation.volume.is_none() {
-            configs.extend(invocation.further_configs()?);
+            configs.extend(invocation.context().further_configs()?);
         }
         // A connection keeps the token with which it was made.
         let token = |config: &ClientConfig| {

@@ -22,13 +22,13 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::{ClientConfig, HeldVolume, LocatedVolume, Switchover, locate_volume, observe_volume};
+use operations::followed::{Followed, check_nodes};
 use quorum::follow::{Taker, demoted};
 use serde::Serialize;
 use types::{Lineage, Lsn, VolumeId, VolumeName};
 
 use self::lost_commits::LostCommits;
 use self::replace::Replacement;
-use super::seed::{Followed, check_nodes};
 use super::{label, own_config, owner};
 use crate::commands::archive::Source;
 use crate::invocation::Invocation;

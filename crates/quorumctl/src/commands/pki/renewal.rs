@@ -6,12 +6,12 @@ use std::path::Path;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use client::Transport;
+use operations::volume_tokens;
 use tls::{Certificate, Expiry, is_valid_host};
 use token::{Role, TokenFile};
 use types::VolumeId;
 
 use super::{CertificateOptions, TokenOptions};
-use crate::volume_tokens;
 
 const REMEDY: &str = "choose another --name, or overwrite it with --replace";
 

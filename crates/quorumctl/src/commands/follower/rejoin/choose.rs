@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, bail};
 use client::LocatedVolume;
+use operations::followed::Followed;
 use types::{VolumeId, VolumeName};
 
 use super::Rejoin;
 use super::new_volume::successor_of;
-use crate::commands::follower::seed::Followed;
 use crate::commands::follower::{Volumes, label};
 use crate::invocation::Invocation;
 
@@ -25,7 +25,7 @@ pub async fn volumes(
         ..invocation.clone()
     };
     if let Some(of) = &command.of {
-        there.volume = Some(there.resolve_volume(of).await.context("--of")?);
+        there.volume = Some(there.context().resolve_volume(of).await.context("--of")?);
     }
     let mut sources = Volumes::default().list(&there).await.context("--source")?;
     let mut own = Volumes::default().list(invocation).await?;
@@ -57,7 +57,7 @@ pub async fn volumes(
         bail!("choose the source with --of: {}", labels(&sources));
     };
     there.volume = Some(source.volume);
-    Ok((old.clone(), Followed::locate(&there).await?))
+    Ok((old.clone(), Followed::locate(there.context()).await?))
 }
 
 /// A UUID also stands for the volume that has replaced it, so that the command can be repeated.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use client::{ClientConfig, LocatedVolume, VolumeList, delete_volume, locate_volume, probe};
+use operations::volume_tokens;
 use quorum::follow::rejoin;
 use quorum::segment::SegmentState;
 use quorum::shares::is_enough_for_new_volume;
@@ -13,7 +14,6 @@ use types::{Lsn, VolumeId};
 
 use super::Rejoin;
 use super::choose::system_identifier;
-use crate::volume_tokens;
 
 /// How long the segments of an interrupted clone may take to get their log from each other.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);

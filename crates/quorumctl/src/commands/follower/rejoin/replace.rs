@@ -3,11 +3,13 @@
 //! The follower is begun only when the clone is complete, and the old volume is deleted only when both are.
 
 use anyhow::{Context, Result, ensure};
-use archive::{ArchiveError, Timestamp};
+use archive::{ArchiveError, Target, Timestamp};
 use client::{
     ClientConfig, CloneError, CloneIdentity, LocatedVolume, NewClone, clone_volume_as, copy_quota,
     locate_volume, rename_volume,
 };
+use operations::archive::restore::Request;
+use operations::followed::Followed;
 use quorum::QuorumSet;
 use quorum::fork::ForkError;
 use types::{Lsn, Replication, VolumeName};
@@ -15,10 +17,9 @@ use types::{Lsn, Replication, VolumeName};
 use super::lost_commits::LostCommits;
 use super::new_volume::{NewVolume, has_log};
 use super::{Fenced, Lost, Rejoin, Rejoined};
-use crate::commands::archive::restore::RestoreFlags;
 use crate::commands::follower::delete_unhealed;
 use crate::commands::follower::label;
-use crate::commands::follower::seed::{Followed, RestoredSeed};
+use crate::commands::follower::seed::RestoredSeed;
 use crate::invocation::Invocation;
 
 /// How much of the old name to keep in that of the clone, which has room for date and number then.
@@ -101,7 +102,10 @@ impl Replacement<'_> {
     }
 
     async fn lost_name(&self) -> Result<VolumeName> {
-        let (now, volumes) = (Timestamp::now().to_string(), self.invocation.volumes().await?);
+        let (now, volumes) = (
+            Timestamp::now().to_string(),
+            self.invocation.context().volumes().await?,
+        );
         let stem = String::from_iter(label(self.old).chars().take(NAME_CHARACTERS));
         let first = format!("{stem}-lost-{}", now.split(' ').next().unwrap_or_default());
         let mut name: VolumeName = first.parse()?;
@@ -179,16 +183,15 @@ impl Replacement<'_> {
             .map(|token| token.path().to_owned());
         let shares = Some(self.old.membership.share_count).filter(|count| !count.is_one());
         let restore_to = async |lsn| {
-            let archive = self.command.archive.open(&own).await?;
-            let flags = RestoreFlags::new(
-                self.command.archive.clone(),
-                Some(lsn),
-                token.clone(),
+            let archive = self.command.archive.get().open(own.context()).await?;
+            let request = Request {
+                target: Target::Lsn(lsn),
+                new_token: token.clone(),
                 shares,
-                true,
-            );
+                without_archive: true,
+            };
             let new_volume = token.is_none().then_some(successor.volume.0);
-            seed.restore(archive, &flags, new_volume).await.map(drop)
+            seed.restore(archive, &request, new_volume).await.map(drop)
         };
         let Err(error) = restore_to(fork).await else {
             return Ok(());

@@ -3,14 +3,13 @@
 use std::cmp::Reverse;
 use std::fmt::Write;
 
-use clap::ValueEnum;
 use serde::Serialize;
 use types::{VolumeId, VolumeName};
 
 /// How many findings of one check to print. JSON has all.
 const SHOWN: usize = 3;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Check {
     Copies,
@@ -32,7 +31,21 @@ pub enum Check {
 impl Check {
     pub const OF_A_VOLUME: [Check; 4] = [Check::Copies, Check::Successor, Check::Settings, Check::Archive];
 
-    fn name(self) -> String {
+    pub const NAMES: [(&str, Check); 11] = [
+        ("copies", Check::Copies),
+        ("shares", Check::Shares),
+        ("successor", Check::Successor),
+        ("settings", Check::Settings),
+        ("archive", Check::Archive),
+        ("regions", Check::Regions),
+        ("quota", Check::Quota),
+        ("nodes", Check::Nodes),
+        ("disks", Check::Disks),
+        ("credentials", Check::Credentials),
+        ("versions", Check::Versions),
+    ];
+
+    pub fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
 }
@@ -92,11 +105,28 @@ impl Finding {
     }
 }
 
+impl From<Finding> for api::Finding {
+    fn from(finding: Finding) -> api::Finding {
+        api::Finding {
+            check: finding.check.name(),
+            status: match finding.status {
+                Status::Ok => api::FindingStatus::Ok,
+                Status::Unknown => api::FindingStatus::Unknown,
+                Status::Problem => api::FindingStatus::Problem,
+            },
+            volume: finding.volume.map(|volume| volume.0),
+            volume_name: finding.volume_name.map(|name| name.to_string()),
+            message: finding.message,
+            remedy: finding.remedy.map(str::to_owned),
+        }
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub struct Report {
     /// The worst of the findings.
     pub status: Status,
-    findings: Vec<Finding>,
+    pub findings: Vec<Finding>,
     ignored: Vec<Check>,
 }
 

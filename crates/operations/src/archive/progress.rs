@@ -1,24 +1,27 @@
-//! Lines on standard error with the progress of a long step, and the time that is left.
+//! Reports the progress of a long step, and the time that is left.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use crate::output::bytes;
+use crate::Context;
+use crate::text::bytes;
 
 /// The pause between lines is a tenth of the time so far, within these limits.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 
-pub struct Progress {
+pub struct Progress<'a> {
+    context: Context<'a>,
     step: &'static str,
     /// The first report of any bytes. They may be from an earlier attempt, and so do not count for the rate.
     first: Cell<Option<(Instant, u64)>>,
     next_line: Cell<Instant>,
 }
 
-impl Progress {
-    pub fn new(step: &'static str) -> Progress {
+impl<'a> Progress<'a> {
+    pub fn new(context: Context<'a>, step: &'static str) -> Progress<'a> {
         Progress {
+            context,
             step,
             first: Cell::new(None),
             next_line: Cell::new(Instant::now() + MIN_PAUSE),
@@ -47,11 +50,11 @@ impl Progress {
         } else {
             format!("{:.0} min", seconds / 60.0)
         };
-        eprintln!(
+        self.context.progress(format!(
             "{}: {} of {}, about {left} left",
             self.step,
             bytes(done),
             bytes(total)
-        );
+        ));
     }
 }

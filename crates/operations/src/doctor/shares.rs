@@ -5,7 +5,7 @@ use quorum::shares::ZONES;
 use types::NodeName;
 
 use super::finding::{Check, Finding};
-use crate::output::bytes;
+use crate::text::bytes;
 
 /// Returns nothing for a volume without shares.
 pub fn examine(located: &LocatedVolume, needs_archive: bool) -> Vec<Finding> {

@@ -6,15 +6,15 @@ use archive::{Archive, ArchiveError, Location, Timestamp};
 use client::{ArchiveWatch, LocatedVolume, NodeReport};
 use types::{ArchiveReport, VolumeId};
 
-use super::DoctorCommand;
+use super::Request;
 use super::finding::{Check, Finding};
-use crate::commands::archive::health::archive_health;
+use crate::archive::health::archive_health;
 
 const LISTING_TIMEOUT: Duration = Duration::from_secs(30);
 const GIVE_ACCESS: &str = "run this command where the archive can be read, with --archive-credentials and --archive-key as the nodes have them";
 const FIND_IT: &str = "check the mount here and on the nodes; if objects are lost, move the volume's folder away and run quorumctl archive init";
 
-pub async fn examine(located: &LocatedVolume, command: &DoctorCommand) -> Finding {
+pub async fn examine(located: &LocatedVolume, request: &Request) -> Finding {
     if is_closed_on_archiving_nodes(located) {
         return Finding::ok(
             Check::Archive,
@@ -44,7 +44,7 @@ pub async fn examine(located: &LocatedVolume, command: &DoctorCommand) -> Findin
             GIVE_ACCESS,
         )
     };
-    match tokio::time::timeout(LISTING_TIMEOUT, list(located.volume, &report, command)).await {
+    match tokio::time::timeout(LISTING_TIMEOUT, list(located.volume, &report, request)).await {
         Ok(Ok(finding)) => finding,
         Ok(Err(
             error @ (ArchiveError::NoVolume(_) | ArchiveError::Missing(_) | ArchiveError::Damaged { .. }),
@@ -64,27 +64,25 @@ fn is_closed_on_archiving_nodes(located: &LocatedVolume) -> bool {
             .all(|node| node.has_archive == Some(true))
 }
 
-async fn list(
-    volume: VolumeId,
-    report: &ArchiveReport,
-    command: &DoctorCommand,
-) -> Result<Finding, ArchiveError> {
+async fn list(volume: VolumeId, report: &ArchiveReport, request: &Request) -> Result<Finding, ArchiveError> {
+    let source = &request.archive;
     let location: Location = report
         .url
         .parse()
         .map_err(|why: &str| ArchiveError::Settings(why.to_owned()))?;
     // The URL does not name the store's endpoint, so the provider's default may be the wrong place to ask.
-    if matches!(location, Location::Bucket(_)) && command.archive_credentials.is_none() {
+    if matches!(location, Location::Bucket(_)) && source.archive_credentials.is_none() {
         return Err(ArchiveError::Settings(
             "a bucket needs --archive-credentials".to_owned(),
         ));
     }
-    let store = Archive::at(
+    let archive = Archive::at(
         &location,
-        command.archive_credentials.as_deref(),
-        command.archive_key.as_deref(),
-    )?;
-    let archive = store.open(volume).await?;
+        source.archive_credentials.as_deref(),
+        source.archive_key.as_deref(),
+    )?
+    .open(volume)
+    .await?;
     let (listed, shares) = archive.summarize_shares(&archive.inventory().await?).await?;
     let lack = if !archive.may_be(&report.summary) {
         "is not the archive that the nodes have written".to_owned()

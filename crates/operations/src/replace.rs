@@ -1,19 +1,19 @@
-//! `quorumctl node replace` and `drain`: moves a node's segments to other nodes.
+//! Moves a node's segments to other nodes.
 //!
 //! The holder of each volume does the work: its server, or else this process. Both get the same order through the segments.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use client::{ClientConfig, Maintenance, NodeAdmin, observe_volume, order_replacement, rank_successors};
 use quorum::writer::heal::{Candidate, Cause};
 use types::{Membership, SegmentMember, Way};
 
-use super::heal::{Outcome, POLL, Progress, find, find_volumes, is_well, show_events};
-use crate::invocation::Invocation;
-use crate::output::{bytes, report_problems};
+use super::heal::{Outcome, Outcomes, POLL, Progress, find, find_volumes, is_well, show_events};
+use crate::Context;
 use crate::survey::{Survey, View};
+use crate::text::bytes;
 
 /// How often to check whether the volume's server has gone.
 const HOLDER_POLL: Duration = Duration::from_secs(15);
@@ -23,8 +23,8 @@ const BEGIN_PATIENCE: Duration = Duration::from_secs(60);
 const MAX_ATTEMPTS: usize = 4;
 
 /// Marks a node as draining and moves its segments, or removes the mark.
-pub async fn drain(invocation: &Invocation<'_>, node: &str, is_undone: bool) -> Result<bool> {
-    let view = View::query(invocation.config()?).await?;
+pub async fn drain(context: Context<'_>, node: &str, is_undone: bool) -> Result<Outcomes> {
+    let view = View::query(context.config()?).await?;
     view.check_answered()?;
     let View { config, reports } = view;
     let named = reports
@@ -39,27 +39,38 @@ pub async fn drain(invocation: &Invocation<'_>, node: &str, is_undone: bool) -> 
         .await
         .with_context(|| format!("node {node}"))?;
     if is_undone {
-        return Outcome::print(invocation, &[]);
+        return Ok(Outcomes::default());
     }
-    let survey = Survey::query(invocation).await?;
-    let outcomes = move_all(&survey, node, None).await?;
-    Ok(Outcome::print(invocation, &outcomes)? & report_problems(&survey.skipped(Some(node))))
+    let survey = Survey::query(context).await?;
+    let outcomes = move_all(context, &survey, node, None).await?;
+    Ok(Outcomes {
+        each: outcomes,
+        skipped: survey.skipped(Some(node)),
+    })
 }
 
 /// Moves the segments of a node, which need not answer.
-pub async fn replace(invocation: &Invocation<'_>, node: &str, with: Option<&str>) -> Result<bool> {
-    let survey = Survey::query(invocation).await?;
-    let outcomes = move_all(&survey, node, with).await?;
+pub async fn replace(context: Context<'_>, node: &str, with: Option<&str>) -> Result<Outcomes> {
+    let survey = Survey::query(context).await?;
+    let outcomes = move_all(context, &survey, node, with).await?;
     // Any volume may have had a member on a dead node.
-    let has_seen_all = report_problems(&survey.skipped(None));
-    ensure!(
-        !outcomes.is_empty(),
-        "no volume has a member on a node named {node}"
-    );
-    Ok(Outcome::print(invocation, &outcomes)? && has_seen_all)
+    let skipped = survey.skipped(None);
+    if outcomes.is_empty() {
+        skipped.iter().for_each(|line| context.warn(line));
+        bail!("no volume has a member on a node named {node}");
+    }
+    Ok(Outcomes {
+        each: outcomes,
+        skipped,
+    })
 }
 
-async fn move_all(survey: &Survey, node: &str, with: Option<&str>) -> Result<Vec<Outcome>> {
+async fn move_all(
+    context: Context<'_>,
+    survey: &Survey,
+    node: &str,
+    with: Option<&str>,
+) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
     for (volume, found) in find_volumes(survey)? {
         let mut config = found.config.clone();
@@ -70,7 +81,7 @@ async fn move_all(survey: &Survey, node: &str, with: Option<&str>) -> Result<Vec
         }
         let mut members = found.membership.into_iter().flat_map(Membership::all_members);
         let result = match (found.changeable(), members.find(|member| member.node.0 == node)) {
-            (Ok(membership), Some(old)) => move_member(&config, membership, old, with).await,
+            (Ok(membership), Some(old)) => move_member(context, &config, membership, old, with).await,
             (Err(error), old) if old.is_some() || found.membership.is_none() => Err(error),
             _ => continue,
         };
@@ -109,6 +120,7 @@ async fn choose_node(
 }
 
 async fn move_member(
+    context: Context<'_>,
     config: &ClientConfig,
     before: &Membership,
     old: &SegmentMember,
@@ -121,11 +133,11 @@ async fn move_member(
     let mut attempts = BTreeSet::new();
     let mut maintenance = Maintenance::begin(config, None).await?;
     let (mut holder_checked, mut idle_since) = (Instant::now(), Instant::now());
-    let mut progress = Progress::new();
+    let mut progress = Progress::new(context);
     loop {
         maintenance.take_if(|maintenance| maintenance.is_over());
         if let Some(maintenance) = &mut maintenance {
-            show_events(maintenance)?;
+            show_events(context, maintenance)?;
         } else if holder_checked.elapsed() > HOLDER_POLL {
             maintenance = Maintenance::begin(config, None).await?;
             holder_checked = Instant::now();

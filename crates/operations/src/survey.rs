@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
-use client::{ClientConfig, Copies, NodeReport, VolumeList, further_addresses, probe};
+use client::{
+    ClientConfig, Copies, NodeAdmin, NodeHealth, NodeReport, Transport, VolumeList, further_addresses, probe,
+};
 use futures::{StreamExt, TryStreamExt, stream};
 use types::{Membership, NodeName, VolumeId};
 
-use crate::invocation::Invocation;
-use crate::output::warn_of_expiries;
+use crate::Context;
 
 /// How many tokens to use at a time. Each takes a connection to every node.
 const CONCURRENT_TOKENS: usize = 16;
@@ -59,10 +60,10 @@ pub struct Survey {
 }
 
 impl Survey {
-    pub async fn query(invocation: &Invocation<'_>) -> Result<Survey> {
-        let mut configs = vec![invocation.config()?];
-        if invocation.volume.is_none() {
-            configs.extend(invocation.further_configs()?);
+    pub async fn query(context: Context<'_>) -> Result<Survey> {
+        let mut configs = vec![context.config()?];
+        if context.volume.is_none() {
+            configs.extend(context.further_configs()?);
         }
         let views: Vec<View> = stream::iter(configs)
             .map(View::query)
@@ -72,7 +73,9 @@ impl Survey {
         let in_use = views
             .iter()
             .filter(|view| !VolumeList::of(&view.reports).0.is_empty());
-        warn_of_expiries(in_use.flat_map(|view| view.config.transport.expiries()));
+        for expiry in in_use.flat_map(|view| view.config.transport.expiries()) {
+            context.caller.expires(expiry);
+        }
         Ok(Survey { views })
     }
 
@@ -174,4 +177,14 @@ pub fn memberships(reports: &[NodeReport]) -> BTreeMap<VolumeId, &Membership> {
         Vec::from_iter(segments.filter_map(|status| status.volume.zip(status.membership.as_ref())));
     known.sort_by_key(|(_, membership)| (membership.rank(), membership.address_revision));
     known.into_iter().collect()
+}
+
+/// Asks only a node that has answered before.
+pub async fn health(report: &NodeReport, transport: &Transport) -> Option<NodeHealth> {
+    report.status()?;
+    NodeAdmin::new(&report.address, transport)
+        .ok()?
+        .health()
+        .await
+        .ok()?
 }

@@ -10,9 +10,8 @@ use tls::Expiry;
 use types::NodeName;
 
 use super::finding::{Check, Finding};
-use crate::commands::node::health;
-use crate::output::bytes;
-use crate::survey::Survey;
+use crate::survey::{Survey, health};
+use crate::text::bytes;
 
 /// Below a tenth, a node keeps no log for members or an archive that are away.
 const MIN_FREE_PERCENT: u64 = 10;

@@ -38,7 +38,7 @@ fn usable_members(located: &LocatedVolume) -> impl Iterator<Item = &SegmentStatu
         .filter(|status| !status.state.is_unusable())
 }
 
-pub(super) fn report(located: &LocatedVolume) -> Option<ArchiveReport> {
+pub fn report(located: &LocatedVolume) -> Option<ArchiveReport> {
     ArchiveWatch::combine(located.holders().map(|(_, status)| status))
 }
 

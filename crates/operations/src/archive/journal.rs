@@ -1,16 +1,16 @@
-//! The file in which a restore notes its choices, so that the same command continues it. It is in the user's directory
-//! `pg_quorum/restores`, and is removed when the restore has ended. That of a drill stays until all that it has created is gone.
+//! The file in which a restore notes its choices, so that the same command continues it. It is in the caller's directory
+//! `restores`, and is removed when the restore has ended. That of a drill stays until all that it has created is gone.
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context as _, Result};
 use archive::RestorePlan;
 use serde::{Deserialize, Serialize};
 use types::{Membership, SegmentMember, VolumeId};
 
-use crate::known_nodes::KnownNodes;
+use crate::Context;
 
 /// The choices of one restore.
 #[derive(Serialize, Deserialize)]
@@ -59,10 +59,8 @@ pub struct DrillNote {
 
 const DRILL_PREFIX: &str = "drill-";
 
-fn directory() -> Result<PathBuf> {
-    let directory = KnownNodes::path()
-        .context("set HOME or XDG_CONFIG_HOME, where a restore notes its progress")?
-        .with_file_name("restores");
+fn directory(context: Context<'_>) -> Result<PathBuf> {
+    let directory = context.caller.notes()?.join("restores");
     fs::create_dir_all(&directory).with_context(|| format!("could not create {}", directory.display()))?;
     Ok(directory)
 }
@@ -74,20 +72,20 @@ pub struct Journal {
 
 impl Journal {
     /// Locks the journal of the restore that `command` describes.
-    pub fn open(command: &str) -> Result<Journal> {
+    pub fn open(context: Context<'_>, command: &str) -> Result<Journal> {
         let mut hasher = DefaultHasher::new();
         command.hash(&mut hasher);
-        Journal::lock(directory()?.join(format!("{:016x}.json", hasher.finish())))
+        Journal::lock(directory(context)?.join(format!("{:016x}.json", hasher.finish())))
     }
 
     /// Locks a new journal. A drill is never continued, because it measures a whole restore.
-    pub fn for_drill() -> Result<Journal> {
-        Journal::lock(directory()?.join(format!("{DRILL_PREFIX}{}.json", uuid::Uuid::new_v4())))
+    pub fn for_drill(context: Context<'_>) -> Result<Journal> {
+        Journal::lock(directory(context)?.join(format!("{DRILL_PREFIX}{}.json", uuid::Uuid::new_v4())))
     }
 
     /// Locks the journals of the drills that no longer run.
-    pub fn of_ended_drills() -> Result<Vec<Journal>> {
-        let entries = fs::read_dir(directory()?)?.flatten();
+    pub fn of_ended_drills(context: Context<'_>) -> Result<Vec<Journal>> {
+        let entries = fs::read_dir(directory(context)?)?.flatten();
         let drills = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DRILL_PREFIX));
         Ok(drills
             .filter_map(|entry| Journal::lock(entry.path().with_extension("json")).ok())

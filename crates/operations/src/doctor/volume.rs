@@ -11,10 +11,9 @@ use quorum::succession::{Readiness, ServerReport};
 use serde::Deserialize;
 
 use super::finding::{Check, Finding};
-use super::{DoctorCommand, backup, regions, shares};
-use crate::commands::heal::FoundVolume;
-use crate::commands::quota::describe;
-use crate::output::bytes;
+use super::{Request, backup, regions, shares};
+use crate::heal::FoundVolume;
+use crate::text::{self, bytes};
 
 /// How much durable log a member may lack under load.
 const MAX_LAG_BYTES: u64 = 64 << 20;
@@ -26,16 +25,16 @@ pub struct Examined {
     pub servers: Vec<ServerReport>,
 }
 
-pub async fn examine(found: &FoundVolume<'_>, command: &DoctorCommand) -> Examined {
+pub async fn examine(found: &FoundVolume<'_>, request: &Request) -> Examined {
     let (mut examined, config) = (Examined::default(), &found.config);
-    let located = match config.volume.filter(|_| command.leave_closed) {
+    let located = match config.volume.filter(|_| request.leave_closed) {
         Some(volume) => {
             LocatedVolume::among(found.reports, volume).context("none of its segments can be opened")
         }
         None => locate_volume(config).await.map_err(Into::into),
     };
     match &located {
-        Ok(located) => examined = examine_located(config, located, command).await,
+        Ok(located) => examined = examine_located(config, located, request).await,
         Err(error) => examined
             .findings
             .extend(Check::OF_A_VOLUME.map(|check| Finding::unknown(check, error, START_NODES))),
@@ -47,22 +46,18 @@ pub async fn examine(found: &FoundVolume<'_>, command: &DoctorCommand) -> Examin
     examined
 }
 
-async fn examine_located(
-    config: &ClientConfig,
-    located: &LocatedVolume,
-    command: &DoctorCommand,
-) -> Examined {
+async fn examine_located(config: &ClientConfig, located: &LocatedVolume, request: &Request) -> Examined {
     let mut findings = copies(located);
     findings.extend(shares::examine(
         located,
-        !command.ignore.contains(&Check::Archive),
+        !request.ignore.contains(&Check::Archive),
     ));
     findings.extend(regions::examine(located));
     findings.extend(located.quota().map(quota));
-    if !command.ignore.contains(&Check::Archive) {
-        findings.push(backup::examine(located, command).await);
+    if !request.ignore.contains(&Check::Archive) {
+        findings.push(backup::examine(located, request).await);
     }
-    let servers = if command.leave_closed && !located.is_leased() {
+    let servers = if request.leave_closed && !located.is_leased() {
         Ok(Vec::new())
     } else {
         list_servers(config, located).await
@@ -181,7 +176,7 @@ fn copies(located: &LocatedVolume) -> Vec<Finding> {
 
 fn quota(usage: QuotaUsage) -> Finding {
     const REMEDY: &str = "drop or truncate tables, or raise it: quorumctl volume set --quota SIZE";
-    let text = describe(Some(usage));
+    let text = text::quota(Some(usage));
     if usage.is_exceeded() {
         Finding::problem(Check::Quota, format!("{text}; tables cannot grow"), REMEDY)
     } else if usage.used_bytes > Some(usage.limit_bytes.get() / 10 * 9) {

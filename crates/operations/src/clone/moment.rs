@@ -10,7 +10,7 @@ use quorum::follow::FollowerState;
 use types::Lsn;
 use wal::{Record, Rmgr, WalSplitter, first_record_boundary, transaction_time};
 
-use crate::commands::archive::health::volume_end;
+use crate::archive::health::volume_end;
 
 /// The most WAL to go back at a time.
 const STEP_BYTES: u64 = 16 << 20;

@@ -5,7 +5,7 @@ use client::LocatedVolume;
 use quorum::follow::{FollowerListing, FollowerState};
 use types::Lsn;
 
-use crate::output::bytes;
+use crate::text::bytes;
 
 /// Returns what the volume's own segments know. Closed ones list their followers as silent.
 pub fn describe(located: &LocatedVolume) -> Regions {
@@ -35,13 +35,15 @@ pub fn describe(located: &LocatedVolume) -> Regions {
     }
 }
 
-pub(crate) fn durable_end(located: &LocatedVolume) -> Lsn {
+#[doc(hidden)]
+pub fn durable_end(located: &LocatedVolume) -> Lsn {
     let vdl = located.members().map(|(_, status)| status.vdl).max();
     vdl.unwrap_or_default()
 }
 
 /// A relay that is not streaming does not know how far the source is, so `source_vdl` takes the place of its figure.
-pub(crate) fn source_end(listing: &FollowerListing, source_vdl: Lsn) -> Lsn {
+#[doc(hidden)]
+pub fn source_end(listing: &FollowerListing, source_vdl: Lsn) -> Lsn {
     let report = &listing.report;
     match listing.is_current() && report.state == FollowerState::Streaming {
         true => report.source_vdl,
@@ -69,7 +71,8 @@ fn relay(listing: &FollowerListing, source_vdl: Lsn) -> Relay {
     }
 }
 
-pub(crate) fn role_name(role: Role) -> &'static str {
+#[doc(hidden)]
+pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Primary => "primary",
         Role::Follower => "follower",
@@ -77,7 +80,8 @@ pub(crate) fn role_name(role: Role) -> &'static str {
 }
 
 /// Returns a relay's state and lag as one line.
-pub(crate) fn relay_text(relay: &Relay) -> String {
+#[doc(hidden)]
+pub fn relay_text(relay: &Relay) -> String {
     let mut text = format!("{:?}", relay.state).to_lowercase();
     if let Some((lag_bytes, lag_ms)) = relay.lag_bytes.zip(relay.lag_ms) {
         text += &format!(
@@ -93,14 +97,16 @@ pub(crate) fn relay_text(relay: &Relay) -> String {
     text.replace(char::is_control, " ")
 }
 
-pub(crate) fn follower_text(follower: &Follower) -> String {
+#[doc(hidden)]
+pub fn follower_text(follower: &Follower) -> String {
     let name = follower.name.as_ref();
     let name = name.map_or_else(String::new, |name| format!(" ({})", name.escape_debug()));
     format!("{}{name}: {}", follower.volume, relay_text(&follower.relay))
 }
 
 /// Returns labels and values for people. There are none for a primary without followers.
-pub(crate) fn facts(regions: &Regions) -> Vec<(&'static str, String)> {
+#[doc(hidden)]
+pub fn facts(regions: &Regions) -> Vec<(&'static str, String)> {
     if *regions == Regions::default() {
         return Vec::new();
     }
