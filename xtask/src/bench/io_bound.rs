@@ -58,6 +58,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
             ("io_bound", "-1", IOPS, stock),
             ("io_bound_slow_disks", "-1", SLOW_IOPS, slow_stock),
             ("io_bound_small_cache", "128MB", IOPS, stock),
+            ("io_bound_slow_disks_small_cache", "128MB", SLOW_IOPS, slow_stock),
         ] {
             rig.restart_with(&[("pg_quorum.cache_size", cache_size)])?;
             let of = if peer == Peer::Baseline {
