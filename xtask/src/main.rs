@@ -53,7 +53,7 @@ enum Task {
     ///
     /// Example: cargo xtask bench commit --seconds 10 --json figures.json
     Bench(Box<bench::BenchOptions>),
-    /// Print the manual's plot as SVG.
+    /// Print one of the manual's plots as SVG.
     ///
     /// Example: cargo xtask plot figures.json >tpc-b.svg
     Plot {
@@ -95,7 +95,7 @@ fn dispatch(arguments: Arguments) -> Result<ExitCode> {
         Task::Down { dir } => cluster::down(&dir).map(|()| ExitCode::SUCCESS),
         Task::Test(options) => verify::test(&options),
         Task::Plot { run } => {
-            print!("{}", bench::bar_chart::bar_chart(&run)?);
+            print!("{}", bench::bar_chart::plot(&run)?);
             Ok(ExitCode::SUCCESS)
         }
         Task::Fuzz(options) => fuzz::fuzz(&options),

@@ -52,6 +52,7 @@ mod standby;
 mod start;
 mod steady;
 mod terabyte;
+mod time_chart;
 mod training;
 mod transaction_state;
 mod wire;
