@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn the_manuals_plots_show_the_recorded_runs() {
         let directory = deployment::workspace_root().join("docs/benchmarks");
-        for (run, picture) in [("all.jsonl", "tpc-b.svg")] {
+        for (run, picture) in [("all.jsonl", "tpc-b.svg"), ("hour.jsonl", "hour.svg")] {
             let shown = std::fs::read_to_string(directory.join(picture)).unwrap();
             assert_eq!(plot(&directory.join(run)).unwrap(), shown);
         }
