@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Instant, SystemTime};
 
-use anyhow::Result;
-use deployment::{NodeFlags, NodeProcess, Settings, capture, six_nodes};
+use anyhow::{Context, Result};
+use deployment::{NodeFlags, NodeProcess, Settings, capture, descendants, six_nodes};
 
 use super::comparison::keep_awake;
 use super::figure::{Figures, quantile};
@@ -95,8 +95,11 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
 /// Returns the CPU time that the server's link takes for a MB of WAL, in each round.
 fn link_cpu(rig: &Rig, rounds: u32) -> Result<Vec<f64>> {
     const MEGABYTES: u32 = 100;
-    let link = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'pg_quorum link'";
-    let link = number(&rig.server, link)? as u32;
+    let is_link = |pid: &u32| {
+        fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|title| title.contains("pg_quorum link"))
+    };
+    let workers = descendants(rig.server.postmaster().context("the server does not run")?);
+    let link = workers.into_iter().find(is_link).context("no link worker")?;
     let write = format!(
         "SELECT count(pg_logical_emit_message(true, '', repeat('x', 10000))) FROM generate_series(1, 100 * {MEGABYTES})"
     );
