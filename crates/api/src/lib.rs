@@ -5,7 +5,9 @@
 mod client;
 mod database;
 mod layout;
+mod lifecycle;
 mod name;
+mod operation;
 mod policy;
 mod problem;
 mod regions;
@@ -16,7 +18,11 @@ mod storage;
 pub use client::{Client, ClientError, parse_url};
 pub use database::{AwakeReason, Compute, ComputeState, Database, Logs, Origin, Sample, State, Usage};
 pub use layout::{Layout, ShareCopies};
+#[doc(hidden)]
+pub use lifecycle::{DatabaseDetails, FormerState, Lifecycle, LifecycleChange};
 pub use name::{DatabaseName, READER_SUFFIX};
+#[doc(hidden)]
+pub use operation::{Action, Operation, OperationState, Plan, Rename, Reset, Restore, StartOperation};
 pub use policy::{Activity, Bounds, Policy, PolicyChange, parse_network};
 pub use problem::{Problem, ProblemKind};
 pub use regions::{Follower, LossBound, Regions, Relay, RelayState, Role, Source};

@@ -43,8 +43,8 @@ pub struct Branch {
     pub quota_bytes: Option<u64>,
 }
 
-/// Makes an existing volume a database. If a writer runs on it, the default is `is_managed = false`. The defaults of a
-/// follower are the policy, superuser and password of its source's database.
+/// Makes an existing volume a database. If a writer runs on it, the default is `is_managed = false`. The other defaults
+/// are those of the database that the volume follows, has been, or is a copy of.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Adopt {

@@ -113,6 +113,8 @@ pub use proto::convert::{RestoreRequest, RestoreStep};
 pub use quorum::writer::heal::{SplitObstacle, SplitStep};
 pub use quorum::writer::{Attachment, Fenced};
 pub use rebuild::{RebuildFailure, RebuildPlan};
+#[doc(hidden)]
+pub use record::load_record;
 pub use record::{RecordError, copy_quota, save_record, set_loss_bound, set_quota};
 pub use rename::{RenameError, Renamed, current_name, last_renaming, rename_volume};
 pub use restore::{Restore, RestoreError, ShareSource};

@@ -14,7 +14,9 @@ use quorum::values::{DatabaseRecord, SavedValue, ValueKey, ValueName, ValueVersi
 use crate::locate::locate;
 use crate::probe::WaitFor;
 use crate::quorum_call::{Members, Quorum};
-use crate::{CallError, ClientConfig, ConfigError, LocateError, LocatedVolume, Transport, values};
+use crate::{
+    CallError, ClientConfig, ConfigError, LocateError, LocatedVolume, Transport, VolumeValues, values,
+};
 
 /// How often to save if the members keep changing.
 const MAX_ATTEMPTS: usize = 5;
@@ -47,6 +49,20 @@ pub async fn save_record(config: &ClientConfig, content: Vec<u8>) -> Result<u64,
     )
     .await?;
     Ok(number)
+}
+
+/// Returns the content of the configured volume's record, which may be that of its original. It is empty if there is none.
+///
+/// # Errors
+/// See [`RecordError`].
+#[doc(hidden)]
+pub async fn load_record(config: &ClientConfig) -> Result<Vec<u8>, RecordError> {
+    let values = VolumeValues::of(&locate_quorum(config).await?, &config.transport);
+    let loaded = async { values?.load(ValueName::Database, ValueVersion::NONE).await };
+    match loaded.await {
+        Ok(saved) => Ok(saved.content),
+        Err(error) => Err(RecordError::NoQuorum(vec![error.to_string()])),
+    }
 }
 
 /// Saves the quota of the configured volume on a write quorum. `None` removes it. A running writer applies it within seconds.

@@ -1,7 +1,7 @@
 //! The procedures on volumes, which `quorumctl`, the supervisor and the operator share.
 //!
-//! They print nothing, and read neither the environment nor a home directory: a [`Caller`] supplies credentials and receives
-//! progress. Each may be canceled by dropping its runtime, and then repeated. Their futures are not `Send`.
+//! They print nothing, and read no home directory, and of the environment only an object store's variables: a [`Caller`] supplies
+//! credentials and receives progress. Each may be canceled by dropping its runtime, and then repeated. Their futures are not `Send`.
 
 #[doc(hidden)]
 pub mod archive;
@@ -25,6 +25,8 @@ pub mod rebuild;
 pub mod regions;
 #[doc(hidden)]
 pub mod replace;
+#[doc(hidden)]
+pub mod settings;
 #[doc(hidden)]
 pub mod survey;
 #[doc(hidden)]

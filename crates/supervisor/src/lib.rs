@@ -14,6 +14,7 @@ pub mod decide;
 pub mod driver;
 pub mod http;
 pub mod keys;
+mod lifecycle;
 pub mod processes;
 pub mod record;
 pub mod service;

@@ -141,7 +141,7 @@ pub struct BenchOptions {
     /// Create this many volumes in the benchmark idle-volumes.
     #[arg(long, default_value_t = 100)]
     volumes: u32,
-    /// Give the large database this size in the benchmark serverless-wake, in MB.
+    /// Give the large database this size in the benchmarks serverless-wake and serverless-restore, in MB.
     #[arg(long, default_value_t = 2000, default_value_if("quick", "true", "45"), value_parser = clap::value_parser!(u32).range(1..))]
     wake_mb: u32,
     /// Create this many databases in the benchmark serverless-sleepers.
@@ -190,7 +190,7 @@ const USUAL: Range<usize> = 0..9;
 /// Each of these names stands for all benchmarks that begin with it.
 const GROUPS: [&str; 3] = ["serverless", "terabyte", "workday"];
 
-const BENCHMARKS: [(&str, Benchmark); 57] = [
+const BENCHMARKS: [(&str, Benchmark); 58] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -241,6 +241,7 @@ const BENCHMARKS: [(&str, Benchmark); 57] = [
     ("serverless-create", serverless::starts::create),
     ("serverless-gateway", serverless::gateway::run),
     ("serverless-wake", serverless::starts::wake),
+    ("serverless-restore", serverless::restores::run),
     ("serverless-sleepers", serverless::sleepers::run),
     ("workday-loads", workday::loads::run),
     ("workday-record", workday::loads::huge_record),

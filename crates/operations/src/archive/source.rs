@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use archive::{Archive, Location, VolumeArchive};
 use client::{ListedVolume, LocatedVolume, VolumeList, locate_volume};
+use quorum::values::ValueName;
+use serde::Deserialize;
 use types::{ArchiveReport, Lsn, VolumeId, VolumeName};
 
 use super::health::{self, archive_health, volume_end};
@@ -122,13 +124,44 @@ pub async fn report_of_nodes(
     }
 }
 
+/// The parts of a supervisor's record that name its volume.
+#[derive(Deserialize)]
+struct Record {
+    volume: VolumeId,
+    name: VolumeName,
+    #[serde(default)]
+    lifecycle: serde_json::Value,
+}
+
+/// Returns the last record that an archived volume has had as a database, if it can be read.
+async fn last_record(archive: &Archive, volume: VolumeId) -> Result<Option<Record>> {
+    match async { archive.open(volume).await?.value(ValueName::Database).await }.await {
+        Ok(saved) => Ok(serde_json::from_slice(&saved.content)
+            .ok()
+            .filter(|record: &Record| record.volume == volume)),
+        Err(error) if error.is_temporary() => Err(error.into()),
+        Err(_) => Ok(None),
+    }
+}
+
+/// A name is that of a volume when its archive was begun, or the last one of its database. A former state has only the latter,
+/// because the database has gone on in another volume.
 async fn only_volume(archive: &Archive, name: Option<&VolumeName>) -> Result<VolumeId> {
-    let listed = archive.volumes().await?.into_iter().map(|identity| ListedVolume {
-        volume: identity.volume,
-        name: identity.name,
-        system_identifier: Some(identity.facts.system_identifier),
-    });
-    let all = VolumeList(listed.collect());
+    let mut all = VolumeList(Vec::new());
+    for identity in archive.volumes().await? {
+        let mut listed = ListedVolume {
+            volume: identity.volume,
+            name: identity.name,
+            system_identifier: Some(identity.facts.system_identifier),
+        };
+        if name.is_some()
+            && let Some(record) = last_record(archive, listed.volume).await?
+            && (listed.name.as_ref() != name || !record.lifecycle["former_state"].is_null())
+        {
+            listed.name = Some(record.name);
+        }
+        all.0.push(listed);
+    }
     let meant = name.map_or_else(|| all.clone(), |name| all.named(name));
     match meant.0.as_slice() {
         [only] => Ok(only.volume),

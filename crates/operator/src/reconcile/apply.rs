@@ -67,7 +67,10 @@ impl Reconciler {
         match &record.binding.owner {
             _ if record.stage == Stage::Deleting => self.service.delete(name).await?,
             Some(owner) if !is_owned => {
-                let policy = self.deletions.last_policy(name, owner).await?;
+                let mut policy = self.deletions.last_policy(name, owner).await?;
+                if self.service.is_protected(&record) {
+                    policy = Some(DeletionPolicy::Retain);
+                }
                 if policy == Some(DeletionPolicy::Delete) {
                     self.service.delete(name).await?;
                 } else {

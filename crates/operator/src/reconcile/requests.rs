@@ -232,6 +232,7 @@ impl Reconciler {
             }
             // Once the resource is gone, a refused deletion would be repeated until it succeeds.
             if let Some(record) = self.record(name) {
+                self.service.require_deletable(&record)?;
                 self.service.refuse_foreign_writer(&record).await?;
             }
             // With this policy, the next operator finishes an interrupted deletion.

@@ -128,7 +128,7 @@ pub async fn new_directory(invocation: &Invocation<'_>, flags: &DirectoryFlags) 
 
 /// Returns the configuration that a new directory gets from the volume, if that has one.
 pub async fn inheritance(invocation: &Invocation<'_>, flags: &DirectoryFlags) -> Result<Option<Inheritance>> {
-    let configuration = super::settings::load(&invocation.config()?).await?;
+    let configuration = operations::settings::load(&invocation.config()?).await?;
     Ok(configuration.map(|configuration| Inheritance {
         configuration,
         has_own_rules: flags.auth.is_some(),

@@ -100,7 +100,7 @@ pub async fn run(invocation: &Invocation<'_>, export: &Export) -> Result<bool> {
         }
     };
     let exported = export_volume(&config, &request, &progress).await?;
-    match super::settings::load(&config).await {
+    match operations::settings::load(&config).await {
         Ok(Some(configuration)) => super::settings::add_to_export(&request.pgdata, &configuration)?,
         Ok(None) => {}
         Err(error) => eprintln!("quorumctl: the export lacks the volume's settings: {error:#}"),

@@ -4,9 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use client::{ClientConfig, VolumeValues, observe_volume};
+use operations::settings::load;
 use pgdata::configuration::{Configuration, HBA, IDENT, Parameters, line};
-use quorum::values::{ValueName, ValueVersion};
 use serde::Serialize;
 
 use crate::invocation::Invocation;
@@ -46,17 +45,6 @@ pub async fn run(invocation: &Invocation<'_>, flags: &SettingsFlags) -> Result<b
         _ => print_text(&lines(&row.parameters))?,
     }
     Ok(true)
-}
-
-/// Returns the volume's configuration, if it has one.
-pub async fn load(config: &ClientConfig) -> Result<Option<Configuration>> {
-    let values = VolumeValues::connect(&observe_volume(config).await?, &config.transport)?;
-    let saved = values.load(ValueName::Configuration, ValueVersion::NONE).await;
-    let saved = saved.context("could not load the volume's settings")?;
-    if saved.version == ValueVersion::NONE {
-        return Ok(None);
-    }
-    serde_json::from_slice(&saved.content).context("could not read the volume's settings")
 }
 
 /// Adds the volume's parameters to the `postgresql.conf` of an export. The limits that are there come from the log, and stay.

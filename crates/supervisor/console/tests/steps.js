@@ -16,6 +16,15 @@ const seeState = (state) => see(state, page.locator(".heading .badge"));
 const seePage = (name) => page.getByRole("heading", { name, level: 1, exact: true }).waitFor();
 const follow = (name) => page.getByRole("navigation").getByRole("link", { name }).click();
 
+async function api(path, method = "GET") {
+  const response = await fetch(`${url}/v1/${path}`, {
+    method,
+    headers: { authorization: `Bearer ${token}` },
+  });
+  assert.ok(response.ok, `${method} ${path}`);
+  return method === "GET" ? response.json() : null;
+}
+
 async function open(name) {
   await follow(name);
   await seePage(name);
@@ -176,6 +185,58 @@ await step("deleting asks for the name", async () => {
   await confirm("Delete");
   await seePage("Databases");
   await page.getByRole("table").getByText("earlier").waitFor({ state: "detached" });
+});
+
+await step("a restore in place shows its plan, keeps the URI, and is undone", async () => {
+  await open("staging");
+  const uri = await copyUri();
+  const replace = async () => {
+    await see("Its URI, policy, settings and quota stay", dialog);
+    assert.ok(await button("Replace data", dialog).isDisabled());
+    await fill("Type “staging” to confirm", "staging");
+    await checkLayout("plan");
+    const volume = (await api("databases/staging")).volume;
+    await confirm("Replace data");
+    const hasEnded = (now) => now.volume !== volume && now.lifecycle.operation.state === "succeeded";
+    while (!hasEnded(await api("databases/staging"))) await page.waitForTimeout(100);
+  };
+  const second = psql(uri, "UPDATE t SET n = 4 RETURNING ceil(extract(epoch FROM clock_timestamp())) + 1");
+  psql(uri, `SELECT pg_sleep_until(to_timestamp(${second}.1)); UPDATE t SET n = 5`);
+  await button("Restore").click();
+  await fill(
+    "Time",
+    new Date(second * 1000).toLocaleString("sv", { timeZone }).replace(" ", "T").replace(/:00$/, ""),
+  );
+  await dialog.getByRole("checkbox").click();
+  await replace();
+  assert.equal(psql(uri, "TABLE t"), "4");
+
+  await open((await api("databases/staging")).lifecycle.operation.former_state);
+  await button("Return to this state").click();
+  await replace();
+  assert.equal(psql(uri, "TABLE t"), "5");
+
+  await seePage("staging");
+  await see((await api("databases/staging")).lifecycle.operation.former_state);
+  await button("Reset").click();
+  await replace();
+  assert.equal(psql(uri, "TABLE t"), "2");
+  for (const { name, lifecycle } of await api("databases")) {
+    if (lifecycle.former_state) await api(`databases/${name}`, "DELETE");
+  }
+});
+
+await step("a protected database is not renamed", async () => {
+  await page.reload();
+  await follow("Settings");
+  await card("Lifetime").getByRole("checkbox").check();
+  await button("Save lifetime").click();
+  await seeState("Protected");
+  await button("Rename").click();
+  await fill("New name", "other");
+  await button("Rename", dialog).click();
+  await see("is protected", dialog);
+  await button("Cancel", dialog).click();
 });
 
 await step("settings are checked and take effect", async () => {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use api::{
-    Access, Adopt, Branch, Change, Create, Database, Diagnosis, Failover, Logs, Problem, Sample, Storage,
+    Access, Adopt, Branch, Change, Create, Database, DatabaseDetails, Diagnosis, Failover, LifecycleChange,
+    Logs, Problem, Sample, Storage,
 };
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
@@ -24,6 +25,7 @@ pub fn router() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(list, create))
         .routes(routes!(show, change, delete))
+        .routes(routes!(change_lifecycle))
         .routes(routes!(adopt))
         .routes(routes!(branch))
         .routes(routes!(start))
@@ -40,8 +42,11 @@ pub fn router() -> OpenApiRouter<Service> {
 /// List the databases.
 #[utoipa::path(get, path = "/v1/databases",
     responses((status = OK, body = Vec<Database>), Failure))]
-async fn list(State(service): State<Service>) -> Answer<Vec<Database>> {
-    Ok(Json(service.list().await?))
+async fn list(State(service): State<Service>) -> Answer<Vec<DatabaseDetails>> {
+    let databases = service.list().await?.into_iter();
+    Ok(Json(
+        databases.map(|database| service.details(database)).collect(),
+    ))
 }
 
 /// Create a database.
@@ -61,16 +66,35 @@ async fn adopt(changes: Changer, Object(body): Object<Adopt>) -> Answer<Access> 
 /// Show a database.
 #[utoipa::path(get, path = "/v1/databases/{name}", params(Name),
     responses((status = OK, body = Database), Failure))]
-async fn show(State(service): State<Service>, Name(name): Name) -> Answer<Database> {
-    Ok(Json(service.show(&name).await?))
+async fn show(State(service): State<Service>, Name(name): Name) -> Answer<DatabaseDetails> {
+    Ok(Json(service.details(service.show(&name).await?)))
 }
 
 /// Change a database's policy, parameters, access rules, quota or shares.
 #[utoipa::path(patch, path = "/v1/databases/{name}", params(Name),
     request_body(content = Option<Change>, example = json!({"parameters": {"work_mem": "64MB"}})),
     responses((status = OK, body = Database), Failure))]
-async fn change(changes: Changer, Name(name): Name, Object(body): Object<Change>) -> Answer<Database> {
-    Ok(Json(changes.change(&name, body).await?))
+async fn change(
+    State(service): State<Service>,
+    changes: Changer,
+    Name(name): Name,
+    Object(body): Object<Change>,
+) -> Answer<DatabaseDetails> {
+    Ok(Json(service.details(changes.change(&name, body).await?)))
+}
+
+/// Change a database's protection or expiry.
+#[utoipa::path(patch, path = "/v1/databases/{name}/lifecycle", params(Name),
+    request_body(content = Option<LifecycleChange>, example = json!({"is_protected": true})),
+    responses((status = OK, body = Database), Failure))]
+async fn change_lifecycle(
+    State(service): State<Service>,
+    Name(name): Name,
+    Object(body): Object<LifecycleChange>,
+) -> Answer<DatabaseDetails> {
+    Ok(Json(
+        service.details(service.change_lifecycle(&name, body).await?),
+    ))
 }
 
 /// Copy a database as it is now, or as it was at a time.
@@ -84,15 +108,19 @@ async fn branch(changes: Changer, Name(name): Name, Object(body): Object<Branch>
 /// Start a stopped database, or wake a sleeping one.
 #[utoipa::path(post, path = "/v1/databases/{name}/start", params(Name),
     responses((status = OK, body = Database), Failure))]
-async fn start(changes: Changer, Name(name): Name) -> Answer<Database> {
-    Ok(Json(changes.start(&name).await?))
+async fn start(
+    State(service): State<Service>,
+    changes: Changer,
+    Name(name): Name,
+) -> Answer<DatabaseDetails> {
+    Ok(Json(service.details(changes.start(&name).await?)))
 }
 
 /// End a database's sessions, and refuse connections until it is started.
 #[utoipa::path(post, path = "/v1/databases/{name}/stop", params(Name),
     responses((status = OK, body = Database), Failure))]
-async fn stop(changes: Changer, Name(name): Name) -> Answer<Database> {
-    Ok(Json(changes.stop(&name).await?))
+async fn stop(State(service): State<Service>, changes: Changer, Name(name): Name) -> Answer<DatabaseDetails> {
+    Ok(Json(service.details(changes.stop(&name).await?)))
 }
 
 /// Make another compute the writer.
@@ -102,8 +130,8 @@ async fn failover(
     State(service): State<Service>,
     Name(name): Name,
     Object(body): Object<Failover>,
-) -> Answer<Database> {
-    Ok(Json(service.failover(&name, body).await?))
+) -> Answer<DatabaseDetails> {
+    Ok(Json(service.details(service.failover(&name, body).await?)))
 }
 
 /// Replace the password of a database's URI.

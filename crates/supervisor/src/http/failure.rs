@@ -37,7 +37,7 @@ impl IntoResponses for Failure {
         let statuses = [
             ("400", "The request is invalid."),
             ("401", "The token is missing or wrong."),
-            ("404", "There is no such database."),
+            ("404", "There is no such database or operation."),
             ("408", "The body did not arrive in time."),
             ("409", "The database's state does not permit the request."),
             ("413", "The body is too large."),

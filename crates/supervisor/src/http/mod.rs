@@ -10,6 +10,7 @@ mod databases;
 mod extract;
 mod failure;
 mod gateways;
+mod operations;
 mod router;
 mod tokens;
 

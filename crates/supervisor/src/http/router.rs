@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use api::Problem;
+use api::{Lifecycle, Problem};
 use axum::body::Bytes;
 use axum::extract::DefaultBodyLimit;
 use axum::http::StatusCode;
@@ -14,11 +14,12 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use utoipa::OpenApi;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::openapi::{self, Ref, RefOr, Schema};
 
 use super::extract::MAX_BODY_BYTES;
 use super::failure::Failure;
 use super::tokens::{self, Tokens};
-use super::{Changes, console, databases, gateways};
+use super::{Changes, console, databases, gateways, operations};
 use crate::service::Service;
 
 /// The headers of every response. The console runs only its own script, which cannot turn a string into markup.
@@ -38,17 +39,18 @@ const HEADERS: [(&str, &str); 6] = [
 #[derive(OpenApi)]
 #[openapi(
     info(title = "pg_quorum", description = "Creates, shows and changes the databases of a supervisor."),
-    components(schemas(Problem)),
+    components(schemas(Problem, Lifecycle)),
     security(("admin" = []))
 )]
 struct Description;
 
 pub fn router(service: Service, changes: Arc<dyn Changes>, tokens: Tokens) -> Result<Router> {
-    let (admin, admin_paths) = databases::router().split_for_parts();
+    let (admin, admin_paths) = databases::router().merge(operations::router()).split_for_parts();
     let (gateway, gateway_paths) = gateways::router().split_for_parts();
     let mut description = Description::openapi()
         .merge_from(admin_paths)
         .merge_from(gateway_paths);
+    describe_details(&mut description);
     for name in ["admin", "gateway"] {
         let scheme = Http::builder()
             .scheme(HttpAuthScheme::Bearer)
@@ -79,6 +81,18 @@ pub fn router(service: Service, changes: Arc<dyn Changes>, tokens: Tokens) -> Re
         .layer(Extension(changes))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(map_response(async |response: Response| (HEADERS, response))))
+}
+
+/// The routes return [`api::DatabaseDetails`], whose schema keeps its released name.
+fn describe_details(description: &mut openapi::OpenApi) {
+    let schemas = &mut description.components.get_or_insert_default().schemas;
+    if let Some(RefOr::T(Schema::Object(database))) = schemas.get_mut("Database") {
+        let lifecycle = Ref::from_schema_name("Lifecycle");
+        database
+            .properties
+            .insert("lifecycle".to_owned(), lifecycle.into());
+        database.required.push("lifecycle".to_owned());
+    }
 }
 
 async fn wrong_path() -> Failure {

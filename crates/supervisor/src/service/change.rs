@@ -225,6 +225,7 @@ impl Service {
         self.in_turn(name, |service, name| async move {
             let database = service.find(&name).await?;
             let record = database.record();
+            service.require_serving(&record)?;
             require_running(&record)?;
             service.require_primary(&record)?;
             service
@@ -247,6 +248,7 @@ impl Service {
         self.in_turn(name, |service, name| async move {
             let database = service.find(&name).await?;
             require_complete(&database.record())?;
+            service.require_serving(&database.record())?;
             operation(service.clone(), Arc::clone(&database)).await?;
             // After this round, the computes have the new policy.
             database.wait(OPERATION_TIMEOUT, |_| Some(())).await;

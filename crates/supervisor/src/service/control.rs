@@ -133,6 +133,7 @@ impl Control<'_> {
             now: lease_clock(),
             policy: &record.policy,
             may_run: record.policy.is_managed
+                && !self.parts.volumes.withholds_servers(record.volume)
                 && (record.stage == Stage::Ready || (record.stage == Stage::Creating && is_pursued)),
             is_wanted,
             needs_replica: database.replica_demand.exists(),

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::messages::{APP, Alteration};
-use api::{Access, Adopt, Branch, Create, DatabaseName, Origin, Policy, PolicyChange, Problem, ProblemKind};
+use api::{Access, Branch, Create, DatabaseName, Origin, Policy, PolicyChange, Problem};
+use quorum::succession::ServerReport;
 use types::{PgMajor, VolumeId};
 
 use super::Service;
@@ -13,13 +14,13 @@ use super::database::Database;
 use super::meter::now_ms;
 use crate::decide::Slot;
 use crate::record::{Binding, Record, Stage};
-use crate::volumes::{WantedShares, check_quota};
+use crate::volumes::{WantedShares, check_quota, resolve_time};
 
-const DEFAULT_SUPERUSER: &str = "postgres";
+pub(super) const DEFAULT_SUPERUSER: &str = "postgres";
 /// A node that has missed the stop of a server lists it for two more seconds.
 const STOPPED_SERVER_LISTED_FOR: Duration = Duration::from_millis(2500);
 
-fn new_record(name: DatabaseName, postgres: PgMajor, policy: Policy) -> Record {
+pub(super) fn new_record(name: DatabaseName, postgres: PgMajor, policy: Policy) -> Record {
     Record {
         volume: VolumeId::random(),
         name,
@@ -57,6 +58,22 @@ fn fork_point(record: &Record) -> Option<impl PartialEq> {
             .as_ref()
             .map(|time| input::parse_time(time, now_micros)),
     ))
+}
+
+async fn refuse_if_listed<F>(find: impl Fn() -> F, verb: &str) -> Result<(), Problem>
+where
+    F: Future<Output = Result<Option<String>, Problem>>,
+{
+    if find().await?.is_none() {
+        return Ok(());
+    }
+    tokio::time::sleep(STOPPED_SERVER_LISTED_FOR).await;
+    match find().await? {
+        Some(name) => Err(Problem::conflict(format!(
+            "the server {name:?} {verb} this database: stop it first"
+        ))),
+        None => Ok(()),
+    }
 }
 
 impl Service {
@@ -111,14 +128,14 @@ impl Service {
         let original = self.find(name).await?.record();
         require_complete(&original)?;
         check_quota(request.quota_bytes)?;
-        let policy = managed_policy(original.policy, &request.policy)?;
+        let policy = managed_policy(original.policy.clone(), &request.policy)?;
         let record = Record {
             origin: Some(Origin {
-                name: original.name,
+                name: original.name.clone(),
                 volume: original.volume.0,
                 time: request.time.clone(),
             }),
-            superuser: original.superuser,
+            superuser: original.superuser.clone(),
             binding,
             ..new_record(
                 request.name.clone(),
@@ -137,135 +154,82 @@ impl Service {
                         .await?;
                     database
                 }
-                None => service.insert(
-                    service
-                        .parts
-                        .volumes
-                        .branch(record, original.volume, request.time)
-                        .await?,
-                ),
+                None => {
+                    let time = request.time.as_deref().map(resolve_time).transpose()?;
+                    let source = service.serving_at(original, time.as_deref())?;
+                    let record = Record {
+                        superuser: source.superuser,
+                        ..record
+                    };
+                    service.insert(service.parts.volumes.branch(record, source.volume, time).await?)
+                }
             };
             service.finish_creation(&database, request.quota_bytes).await
         })
         .await
     }
 
-    pub async fn adopt(&self, request: Adopt) -> Result<Access, Problem> {
-        let superuser = request
-            .superuser
-            .clone()
-            .unwrap_or_else(|| DEFAULT_SUPERUSER.to_owned());
-        if !(1..64).contains(&superuser.len()) || superuser.contains(char::is_control) {
-            return Err(Problem::invalid(
-                "invalid superuser: expected 1 to 63 bytes without control characters",
-            ));
-        }
-        self.in_turn(&request.name, move |service, name| async move {
-            // After a loss of the keys, adoptions are the way out of that conflict.
-            match service.load().await {
-                Err(problem) if problem.kind != ProblemKind::Conflict => return Err(problem),
-                _ => {}
-            }
-            service.release_name(&name).await?;
-            // Two names must not adopt one volume.
-            let _turn = service.adoptions.lock().await;
-            let volumes = &service.parts.volumes;
-            let default = service
-                .get(&name)
-                .map_or(name.to_string(), |known| known.volume.to_string());
-            let (volume, postgres) = volumes
-                .find(request.volume.as_deref().unwrap_or(&default))
-                .await?;
-            if let Some(database) =
-                service.repeated(&name, request.policy.clone(), |record| record.volume == volume)?
-            {
-                // A repetition corrects a wrong superuser.
-                if request.superuser.is_some() {
-                    service
-                        .update(&database, |record| record.superuser = superuser)
-                        .await?;
-                }
-                return Ok(service.access_of(&database.record()));
-            }
-            if let Some(other) = service.all().iter().find(|database| database.volume == volume) {
-                return Err(Problem::conflict(format!(
-                    "volume {volume} is already the database {}",
-                    other.record().name
-                )));
-            }
-            let inherited = match volumes.source(volume) {
-                Some(source) => volumes.source_record(&source).await?,
-                None => None,
-            };
-            let base = inherited.as_ref().map(|source| source.policy.clone());
-            let mut policy = base.unwrap_or_default().with(request.policy.clone())?;
-            if request.policy.is_managed.is_none() {
-                policy.is_managed = !volumes.has_writer(volume).await?;
-            }
-            if policy.is_managed {
-                service.installed(Some(postgres.into()))?;
-            }
-            let record = Record {
-                volume,
-                stage: Stage::Ready,
-                superuser: match &inherited {
-                    Some(source) if request.superuser.is_none() => source.superuser.clone(),
-                    _ => superuser,
-                },
-                password_generation: inherited.as_ref().map_or(0, |source| source.password_generation),
-                password_volume: inherited.as_ref().map(Record::password_volume),
-                ..new_record(name, postgres, policy)
-            };
-            if record.policy.is_managed {
-                service.refuse_foreign_writer(&record).await?;
-            }
-            volumes.save(&record).await?;
-            tracing::info!(database = %record.name, %volume, "adopted");
-            Ok(service.access_of(&service.insert(record).record()))
+    pub async fn delete(&self, name: &DatabaseName) -> Result<(), Problem> {
+        // An operation may keep the turn for minutes.
+        self.refuse_during_operation(name)?;
+        self.in_turn(name, |service, name| async move {
+            let database = service.find(&name).await?;
+            service.delete_in_turn(&database).await
         })
         .await
     }
 
-    pub async fn delete(&self, name: &DatabaseName) -> Result<(), Problem> {
-        self.in_turn(name, |service, name| async move {
-            let database = service.find(&name).await?;
-            if database.record().stage != Stage::Deleting {
-                service.refuse_foreign_writer(&database.record()).await?;
-                service
-                    .update(&database, |record| record.stage = Stage::Deleting)
-                    .await?;
-            }
-            service.retire(&database).await
-        })
-        .await
+    pub(super) async fn delete_in_turn(&self, database: &Database) -> Result<(), Problem> {
+        let record = database.record();
+        if record.stage != Stage::Deleting {
+            self.require_deletable(&record)?;
+            self.refuse_foreign_writer(&record).await?;
+            self.update(database, |record| record.stage = Stage::Deleting)
+                .await?;
+        }
+        self.retire(database).await
     }
 
     /// A deletion or a handover would otherwise strike at that server's next restart.
     pub async fn refuse_foreign_writer(&self, record: &Record) -> Result<(), Problem> {
-        if self.foreign_writer(record).await?.is_none() {
-            return Ok(());
-        }
-        tokio::time::sleep(STOPPED_SERVER_LISTED_FOR).await;
-        match self.foreign_writer(record).await? {
-            Some(name) => Err(Problem::conflict(format!(
-                "the server {name:?} writes to this database: stop it first"
-            ))),
-            None => Ok(()),
-        }
+        let find = || async {
+            if record.stage == Stage::Creating || !self.parts.volumes.is_leased(record.volume).await? {
+                return Ok(None);
+            }
+            self.foreign_server(record, |server| !server.is_replica()).await
+        };
+        refuse_if_listed(find, "writes to").await
     }
 
-    /// Returns the name of a writer that this supervisor has not started.
-    async fn foreign_writer(&self, record: &Record) -> Result<Option<String>, Problem> {
-        if record.stage == Stage::Creating || !self.parts.volumes.is_leased(record.volume).await? {
-            return Ok(None);
-        }
+    pub(super) async fn refuse_foreign_servers(&self, record: &Record) -> Result<(), Problem> {
+        let find = || async {
+            let database = self.find(&record.name).await?;
+            // Even one with our name is then of another supervisor, or of a lost directory, and could not be stopped.
+            if database.status.borrow().computes.is_empty() {
+                let servers = self.parts.volumes.servers(record.volume).await?;
+                if database.status.borrow().computes.is_empty() {
+                    return Ok(servers.into_iter().next().map(|server| server.name));
+                }
+            }
+            self.foreign_server(record, |_| true).await
+        };
+        refuse_if_listed(find, "runs on").await
+    }
+
+    /// Returns the name of such a server that this supervisor has not started.
+    async fn foreign_server(
+        &self,
+        record: &Record,
+        counts: fn(&ServerReport) -> bool,
+    ) -> Result<Option<String>, Problem> {
         let is_own_name = |name: &str| {
             name.rsplit_once('-')
                 .is_some_and(|(base, slot)| base == record.name.as_str() && slot.parse::<Slot>().is_ok())
         };
         let servers = self.parts.volumes.servers(record.volume).await?;
-        let writers = servers.into_iter().filter(|server| !server.is_replica());
-        Ok(writers
+        Ok(servers
+            .into_iter()
+            .filter(counts)
             .map(|server| server.name)
             .find(|name| !(record.policy.is_managed && is_own_name(name))))
     }
@@ -285,7 +249,7 @@ impl Service {
     }
 
     /// Retires the database of this name if a tool has deleted its volume since the last survey. The caller has the name's turn.
-    async fn release_name(&self, name: &DatabaseName) -> Result<(), Problem> {
+    pub(super) async fn release_name(&self, name: &DatabaseName) -> Result<(), Problem> {
         if let Some(known) = self.get(name)
             && self.parts.volumes.is_gone(known.volume).await
         {
@@ -295,7 +259,7 @@ impl Service {
     }
 
     /// Returns the database that an equal request has begun or made.
-    fn repeated(
+    pub(super) fn repeated(
         &self,
         name: &DatabaseName,
         policy: PolicyChange,
@@ -351,7 +315,7 @@ impl Service {
     }
 
     /// Gives the role this generation of the password, and creates it and its database if they are missing.
-    async fn set_role(&self, database: &Database, generation: u64) -> Result<(), Problem> {
+    pub(super) async fn set_role(&self, database: &Database, generation: u64) -> Result<(), Problem> {
         let (writer, _demand) = database.await_writer().await?;
         let alteration = Alteration::Password {
             role: APP.to_owned(),

@@ -105,16 +105,21 @@ impl Service {
     }
 
     pub fn access_of(&self, record: &Record) -> Access {
-        let (keys, gateway) = (&self.parts.keys, &self.parts.gateway);
+        let keys = &self.parts.keys;
         let password = (record.password_generation > 0)
             .then(|| keys.password(record.password_volume(), record.password_generation));
         Access {
             name: record.name.clone(),
             volume: record.volume.0,
-            uri: gateway.uri(record, "", password.as_deref()),
-            reader_uri: gateway.uri(record, READER_SUFFIX, password.as_deref()),
+            uri: self.uri(record, "", password.as_deref()),
+            reader_uri: self.uri(record, READER_SUFFIX, password.as_deref()),
             gateway_key: (!record.policy.is_managed).then(|| keys.gateway_key(record.volume)),
         }
+    }
+
+    fn uri(&self, record: &Record, suffix: &str, password: Option<&str>) -> String {
+        let has_app_role = self.parts.volumes.lifecycle(record.volume).has_app_role;
+        self.parts.gateway.uri(record, has_app_role, suffix, password)
     }
 
     fn describe(&self, database: &Database) -> api::Database {
@@ -147,8 +152,8 @@ impl Service {
             state: state(&record, &status),
             postgres: record.postgres.into(),
             created_at_ms: record.created_at_ms,
-            uri: self.parts.gateway.uri(&record, "", None),
-            reader_uri: self.parts.gateway.uri(&record, READER_SUFFIX, None),
+            uri: self.uri(&record, "", None),
+            reader_uri: self.uri(&record, READER_SUFFIX, None),
             computes: computes(database, &record, &status),
             awake_reasons: awake_reasons(&record, &status),
             problem: status.problem.clone().filter(|_| status.is_awake),

@@ -31,9 +31,15 @@ impl FromStr for Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn uri(&self, record: &Record, suffix: &str, password: Option<&str>) -> String {
+    pub(super) fn uri(
+        &self,
+        record: &Record,
+        has_app_role: bool,
+        suffix: &str,
+        password: Option<&str>,
+    ) -> String {
         let (role, database) = match record.password_generation {
-            0 => (record.superuser.replace('%', "%25"), "postgres"),
+            0 if !has_app_role => (record.superuser.replace('%', "%25"), "postgres"),
             _ => (APP.to_owned(), APP),
         };
         let mut uri = self.base.clone();

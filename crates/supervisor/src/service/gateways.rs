@@ -5,6 +5,7 @@ use std::time::Duration;
 use agent::messages::Report;
 use api::{Problem, Routes, Woken};
 use tokio::time::{Instant, timeout};
+use types::VolumeId;
 use uuid::Uuid;
 
 use super::Service;
@@ -33,10 +34,7 @@ impl Service {
 
     pub async fn wake(&self, volume: Uuid) -> Result<Woken, Problem> {
         self.load().await?;
-        let database = self
-            .all()
-            .into_iter()
-            .find(|database| database.volume.0 == volume);
+        let database = self.of_volume(VolumeId(volume));
         let database =
             database.ok_or_else(|| Problem::not_found(format!("volume {volume} is not a database")))?;
         require_running(&database.record())?;

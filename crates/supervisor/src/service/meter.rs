@@ -77,6 +77,11 @@ impl Meter {
         self.stored.usage.clone()
     }
 
+    /// Takes over the totals of the database's former volume.
+    pub fn continue_from(&mut self, usage: Usage) {
+        self.stored.usage = usage;
+    }
+
     pub fn record(&mut self, now: Monotonic, status: &Status, servers: &[ServerReport]) {
         if let Some((then, before)) = self.last.replace((now, status.computes.clone())) {
             self.count(then.until(now), &before, &status.computes);

@@ -3,6 +3,7 @@
 //! Operations on one name run one after the other, each in a task of its own, so a client that goes away interrupts none. The
 //! record's stage tells a repetition where an operation was when the supervisor died.
 
+mod adopt;
 mod bindings;
 mod change;
 mod control;
@@ -11,9 +12,13 @@ mod database;
 mod describe;
 mod endpoint;
 mod gateways;
+mod lifecycle;
 mod meter;
+mod operations;
 mod regions;
 mod registry;
+mod rename;
+mod replace;
 mod storage;
 mod turns;
 

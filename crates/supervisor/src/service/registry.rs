@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{DatabaseName, Problem};
-use tokio::sync::watch;
+use tokio::sync::{OwnedMutexGuard, watch};
 use types::VolumeId;
 
 use super::database::Database;
+use super::operations::Runs;
 use super::turns::{Turn, Turns};
 use super::{Endpoint, control};
 use crate::driver::Driver;
 use crate::keys::Keys;
+use crate::lifecycle::Lifecycle;
 use crate::record::{Record, Stage};
 use crate::volumes::Volumes;
 
@@ -40,12 +42,22 @@ pub(super) struct Registry {
     is_loaded: bool,
 }
 
+impl Registry {
+    /// A database that has the name has been replaced by this one, and has no computes.
+    fn put(&mut self, name: DatabaseName, database: Arc<Database>) {
+        if let Some(replaced) = self.databases.insert(name, database) {
+            replaced.retired.notify_one();
+        }
+    }
+}
+
 #[derive(Clone)]
 pub struct Service {
     pub(super) parts: Arc<Parts>,
     /// Also notifies when a record changes.
     pub(super) registry: watch::Sender<Registry>,
     pub(super) adoptions: Arc<Turn>,
+    pub(super) runs: Arc<Runs>,
     turns: Turns,
 }
 
@@ -56,6 +68,7 @@ impl Service {
             parts: Arc::new(parts),
             registry: watch::Sender::default(),
             adoptions: Arc::default(),
+            runs: Arc::default(),
             turns: Turns::default(),
         };
         service.follow_volumes();
@@ -87,6 +100,12 @@ impl Service {
         self.registry.borrow().databases.get(name).cloned()
     }
 
+    pub(super) fn of_volume(&self, volume: VolumeId) -> Option<Arc<Database>> {
+        let registry = self.registry.borrow();
+        let mut databases = registry.databases.values();
+        databases.find(|database| database.volume == volume).cloned()
+    }
+
     pub(super) async fn find(&self, name: &DatabaseName) -> Result<Arc<Database>, Problem> {
         self.load().await?;
         self.get(name)
@@ -98,7 +117,7 @@ impl Service {
         let database = Arc::new(Database::new(record, &self.parts));
         tokio::spawn(control::run(Arc::clone(&self.parts), Arc::clone(&database)));
         self.registry
-            .send_modify(|registry| drop(registry.databases.insert(name, Arc::clone(&database))));
+            .send_modify(|registry| registry.put(name, Arc::clone(&database)));
         database
     }
 
@@ -108,13 +127,38 @@ impl Service {
         database: &Database,
         change: impl FnOnce(&mut Record),
     ) -> Result<(), Problem> {
+        self.update_all(database, |record, _| change(record)).await
+    }
+
+    pub(super) async fn update_all(
+        &self,
+        database: &Database,
+        change: impl FnOnce(&mut Record, &mut Lifecycle),
+    ) -> Result<(), Problem> {
         let record = self.parts.volumes.amend(database.record(), change).await?;
         self.publish(database, record);
         Ok(())
     }
 
-    fn publish(&self, database: &Database, record: Record) {
-        self.registry.send_modify(|_| database.set_record(record));
+    /// If the record has another name, the caller has the turn of that one.
+    pub(super) fn publish(&self, database: &Database, record: Record) {
+        self.registry.send_modify(|registry| {
+            let former_name = database.record().name;
+            if former_name != record.name
+                && let Some(moved) = registry.databases.remove(&former_name)
+            {
+                registry.put(record.name.clone(), moved);
+            }
+            database.set_record(record);
+        });
+    }
+
+    pub(super) async fn turn(&self, name: &DatabaseName) -> OwnedMutexGuard<()> {
+        self.turns.of(name).lock_owned().await
+    }
+
+    pub(super) fn try_turn(&self, name: &DatabaseName) -> Option<OwnedMutexGuard<()>> {
+        self.turns.of(name).try_lock_owned().ok()
     }
 
     pub(super) async fn in_turn<T, F>(
@@ -141,16 +185,18 @@ impl Service {
         }
     }
 
-    async fn discover(&self) -> Result<(), Problem> {
+    pub(super) async fn discover(&self) -> Result<(), Problem> {
         self.parts.volumes.discover().await?;
         self.follow_volumes();
+        self.resume_operations();
+        self.delete_expired();
         self.registry
             .send_if_modified(|registry| !std::mem::replace(&mut registry.is_loaded, true));
         Ok(())
     }
 
     /// Takes in the volumes' records, and finishes deletions. Names with a running operation wait for the next time.
-    fn follow_volumes(&self) {
+    pub(super) fn follow_volumes(&self) {
         let cached = || {
             BTreeMap::from_iter(
                 self.parts
@@ -165,19 +211,23 @@ impl Service {
             self.get(&record.name)
                 .is_some_and(|known| known.record() == *record)
         };
-        for record in records.values().filter(|record| !is_known(record)) {
-            if let Ok(_turn) = self.turns.of(&record.name).try_lock_owned()
-                && let Some(record) = cached().remove(&record.volume)
+        let mut news = Vec::from_iter(records.values().filter(|record| !is_known(record)));
+        // Known volumes come first, because one of them may have given up the name of a new one.
+        news.sort_by_cached_key(|record| self.of_volume(record.volume).is_none());
+        for record in news {
+            if let Some(_turn) = self.try_turn(&record.name)
+                && cached().get(&record.volume) == Some(record)
             {
-                match self.get(&record.name) {
-                    None => drop(self.insert(record)),
+                match (self.of_volume(record.volume), self.get(&record.name)) {
+                    (None, None) => drop(self.insert(record.clone())),
                     // A save has failed but taken effect, or the local copy was outdated.
-                    Some(known)
-                        if known.volume == record.volume && known.record().stage != Stage::Deleting =>
+                    (Some(known), named)
+                        if named.as_ref().is_none_or(|named| named.volume == known.volume)
+                            && known.record().stage != Stage::Deleting =>
                     {
-                        self.publish(&known, record)
+                        self.publish(&known, record.clone())
                     }
-                    Some(_) => {}
+                    _ => {}
                 }
             }
         }
@@ -187,7 +237,7 @@ impl Service {
                 record.stage == Stage::Deleting || !records.contains_key(&record.volume)
             };
             if is_over(&records)
-                && let Ok(turn) = self.turns.of(&record.name).try_lock_owned()
+                && let Some(turn) = self.try_turn(&record.name)
                 && is_over(&cached())
                 && self
                     .get(&record.name)

@@ -24,6 +24,7 @@ use types::VolumeId;
 use super::create::Intent;
 use super::survey::Survey;
 use crate::keys::create_private_dir;
+use crate::lifecycle::Lifecycle;
 use crate::record::{Record, Stage};
 
 /// How long to remember the time of a change. No survey takes as long.
@@ -31,17 +32,23 @@ const CHANGE_MEMORY: Duration = Duration::from_hours(1);
 
 /// The content of a volume's database record.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+pub struct Stored {
     #[serde(flatten)]
     record: Record,
     /// The fingerprint of the secret from which its passwords come.
     keys: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    lifecycle: Lifecycle,
+}
+
+fn is_default(lifecycle: &Lifecycle) -> bool {
+    *lifecycle == Lifecycle::default()
 }
 
 pub struct Catalog {
     directory: PathBuf,
     fingerprint: String,
-    records: BTreeMap<VolumeId, (u64, Record)>,
+    records: BTreeMap<VolumeId, (u64, Stored)>,
     pub deleted: BTreeSet<VolumeId>,
     /// The volumes whose records cannot be used, each with the reason.
     pub unusable: BTreeMap<VolumeId, String>,
@@ -60,10 +67,10 @@ impl Catalog {
                 Some((volume, "deleted")) => deleted.extend(volume.parse().map(VolumeId)),
                 Some((_, "json")) => {
                     // The next survey replaces a copy that a crash has damaged.
-                    if let Some((number, Stored { record, keys })) = read(&entry.path())
-                        && keys == fingerprint
+                    if let Some((number, stored)) = read::<(u64, Stored)>(&entry.path())
+                        && stored.keys == fingerprint
                     {
-                        records.insert(record.volume, (number, record));
+                        records.insert(stored.record.volume, (number, stored));
                     }
                 }
                 _ => {}
@@ -81,30 +88,40 @@ impl Catalog {
     }
 
     pub fn records(&self) -> impl Iterator<Item = &Record> {
-        self.records.values().map(|(_, record)| record)
+        self.entries().map(|(record, _)| record)
+    }
+
+    pub fn entries(&self) -> impl Iterator<Item = (&Record, &Lifecycle)> {
+        let all = self.records.values();
+        all.map(|(_, stored)| (&stored.record, &stored.lifecycle))
     }
 
     pub fn get(&self, volume: VolumeId) -> Option<&Record> {
-        self.records.get(&volume).map(|(_, record)| record)
+        self.records.get(&volume).map(|(_, stored)| &stored.record)
     }
 
-    pub fn stored(&self, record: &Record) -> impl Serialize + use<> {
+    pub fn lifecycle(&self, volume: VolumeId) -> Option<&Lifecycle> {
+        self.records.get(&volume).map(|(_, stored)| &stored.lifecycle)
+    }
+
+    pub fn stored(&self, record: Record, lifecycle: Lifecycle) -> Stored {
         Stored {
-            record: record.clone(),
+            record,
             keys: self.fingerprint.clone(),
+            lifecycle,
         }
     }
 
     /// Notes a record that the nodes have, unless a newer one is known.
-    pub fn put(&mut self, number: u64, record: Record) {
-        let volume = record.volume;
+    pub fn put(&mut self, number: u64, stored: Stored) {
+        let (record, volume) = (&stored.record, stored.record.volume);
         if !self.is_news(volume, number) {
             return;
         }
         let write = || {
             anyhow::Ok(write_atomically(
                 &self.path(volume, "json"),
-                &serde_json::to_vec(&(number, self.stored(&record)))?,
+                &serde_json::to_vec(&(number, &stored))?,
             )?)
         };
         if let Err(error) = write() {
@@ -118,7 +135,7 @@ impl Catalog {
         }
         self.unusable.remove(&volume);
         self.changed_at.insert(volume, Instant::now());
-        self.records.insert(volume, (number, record));
+        self.records.insert(volume, (number, stored));
     }
 
     /// Takes in the newer records of a survey. Returns the volumes that are gone, and forgets them.
@@ -161,7 +178,7 @@ impl Catalog {
         };
         let problem = match serde_json::from_slice::<Stored>(&saved.content) {
             Ok(Stored { record, .. }) if record.volume != volume => return,
-            Ok(Stored { record, keys }) if keys == self.fingerprint => return self.put(saved.number, record),
+            Ok(stored) if stored.keys == self.fingerprint => return self.put(saved.number, stored),
             Ok(Stored { record, .. }) => format!(
                 "database {} was created with other keys than this supervisor's",
                 record.name
@@ -215,9 +232,27 @@ impl Catalog {
     }
 }
 
+/// A record that makes its volume no database of this supervisor: that of other keys, or of the volume's original.
+pub struct EarlierRecord {
+    pub record: Record,
+    pub lifecycle: Lifecycle,
+    pub has_same_secret: bool,
+}
+
+impl EarlierRecord {
+    pub fn parse(content: &[u8], fingerprint: &str) -> Option<EarlierRecord> {
+        let stored: Stored = serde_json::from_slice(content).ok()?;
+        Some(EarlierRecord {
+            record: stored.record,
+            lifecycle: stored.lifecycle,
+            has_same_secret: stored.keys == fingerprint,
+        })
+    }
+}
+
 /// Returns the record of a volume on other nodes, and whether its passwords come from the secret with this fingerprint.
 pub fn foreign_record(located: &LocatedVolume, fingerprint: &str) -> Option<(Record, bool)> {
-    let Stored { record, keys } = serde_json::from_slice(&located.record()?.content).ok()?;
+    let Stored { record, keys, .. } = serde_json::from_slice(&located.record()?.content).ok()?;
     (record.volume == located.volume).then_some((record, keys == fingerprint))
 }
 

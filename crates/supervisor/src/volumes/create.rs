@@ -21,6 +21,7 @@ use super::handle::OTHER_KEYS_REMEDY;
 use super::layout::WantedShares;
 use super::point_in_time::resolve_time;
 use super::survey::Survey;
+use crate::lifecycle::Lifecycle;
 use crate::record::{Record, Stage};
 
 /// The complete copies with which a clone or a restore counts as finished.
@@ -119,7 +120,23 @@ impl Volumes {
                 return Err(problem);
             }
         }
-        self.store(&record).await.map(|()| record)
+        self.store(&record, Lifecycle::default()).await.map(|()| record)
+    }
+
+    /// Deletes what a creation has made before its first record. Returns the record instead, if it has one.
+    pub(crate) async fn abandon_creation(&self, name: &DatabaseName) -> Result<Option<Record>, Problem> {
+        let survey = self.refresh().await?;
+        let mut catalog = self.catalog();
+        if let Some(record) = catalog.records().find(|record| record.name == *name) {
+            let is_unfinished = matches!(record.stage, Stage::Creating | Stage::Deleting);
+            return Ok(is_unfinished.then(|| record.clone()));
+        }
+        let noted = catalog.intent(name).map(|intent| intent.volume);
+        for volume in noted.into_iter().chain(self.unrecorded(&survey, name)) {
+            catalog.mark_deleted(volume).map_err(Problem::unavailable)?;
+        }
+        catalog.remove_intent(name);
+        Ok(None)
     }
 
     /// Returns the volume of an interrupted attempt, if it is complete and not outdated, or has no segment yet. Otherwise marks it as deleted.
@@ -191,7 +208,12 @@ impl Volumes {
     }
 
     /// Checks that no volume but `own` has the name, and removes the remains of deleted ones that had it.
-    async fn clear_name(&self, survey: &Survey, name: &VolumeName, own: VolumeId) -> Result<(), Problem> {
+    pub(super) async fn clear_name(
+        &self,
+        survey: &Survey,
+        name: &VolumeName,
+        own: VolumeId,
+    ) -> Result<(), Problem> {
         if let Some(other) = self.named(survey, name).into_iter().find(|other| *other != own) {
             return Err(Problem::conflict(match self.catalog().unusable.get(&other) {
                 Some(problem) => format!("{problem}: {OTHER_KEYS_REMEDY}"),

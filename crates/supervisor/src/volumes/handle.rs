@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::{Diagnosis, Problem};
+use api::{Diagnosis, Operation, Problem};
 use client::{ClientConfig, LocatedVolume, NodeWatch, save_record, with_name_lock};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as AsyncMutex, watch};
 use types::{PgMajor, SourceVolume, VolumeId, VolumeName};
+use uuid::Uuid;
 
 use super::catalog::Catalog;
 use super::relays::Relays;
@@ -19,6 +20,7 @@ use super::steps::Steps;
 use super::survey::Survey;
 use crate::decide::growth::GrowthSettings;
 use crate::keys::Keys;
+use crate::lifecycle::{Lifecycle, Pending};
 use crate::record::{Record, Stage};
 
 pub(super) const OTHER_KEYS_REMEDY: &str = "restore the former keys, remove keys.id from the data directory, and restart the supervisor; if they are lost, adopt each database again";
@@ -82,6 +84,34 @@ impl Volumes {
         self.catalog().records().cloned().collect()
     }
 
+    pub(crate) fn lifecycle(&self, volume: VolumeId) -> Lifecycle {
+        self.catalog().lifecycle(volume).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn withholds_servers(&self, volume: VolumeId) -> bool {
+        self.catalog()
+            .lifecycle(volume)
+            .is_some_and(Lifecycle::withholds_servers)
+    }
+
+    /// Returns the operations that have not ended, with the records that keep them.
+    pub(crate) fn pending(&self) -> Vec<(Record, Pending)> {
+        let catalog = self.catalog();
+        let pending = |(record, lifecycle): (&Record, &Lifecycle)| {
+            lifecycle.pending.clone().map(|pending| (record.clone(), pending))
+        };
+        catalog.entries().filter_map(pending).collect()
+    }
+
+    /// A new volume has the result of an operation while the old one still has the rest of its work.
+    pub(crate) fn operation(&self, id: Uuid) -> Option<Operation> {
+        let catalog = self.catalog();
+        let lifecycles = || catalog.entries().map(|(_, lifecycle)| lifecycle);
+        let running = lifecycles().filter_map(|it| Some(&it.pending.as_ref()?.operation));
+        let ended = lifecycles().filter_map(|it| it.last_operation.as_ref());
+        running.chain(ended).find(|operation| operation.id == id).cloned()
+    }
+
     /// Returns the records of all databases. One is left out only if its volume is certainly gone. Opens no segment.
     ///
     /// # Errors
@@ -107,7 +137,11 @@ impl Volumes {
     /// # Errors
     /// `unavailable` without a write quorum. The record may count anyway.
     pub async fn save(&self, record: &Record) -> Result<(), Problem> {
-        let saved = self.store(record).await;
+        self.save_all(record, self.lifecycle(record.volume)).await
+    }
+
+    pub(crate) async fn save_all(&self, record: &Record, lifecycle: Lifecycle) -> Result<(), Problem> {
+        let saved = self.store(record, lifecycle).await;
         // Full disks or an interrupted deletion may have left too few segments for a save.
         if saved.is_err() && record.stage == Stage::Deleting && self.reaches_nearly_all().await? {
             return Ok(());
@@ -119,7 +153,7 @@ impl Volumes {
     pub(crate) async fn amend(
         &self,
         known: Record,
-        change: impl FnOnce(&mut Record),
+        change: impl FnOnce(&mut Record, &mut Lifecycle),
     ) -> Result<Record, Problem> {
         let volume = known.volume;
         let mut config = self.config(Some(volume))?;
@@ -141,7 +175,12 @@ impl Volumes {
             // A deletion may have begun without a saved record.
             let mut record = newest.filter(|_| known.stage != Stage::Deleting).unwrap_or(known);
             let was_deleting = record.stage == Stage::Deleting;
-            change(&mut record);
+            let mut lifecycle = self.lifecycle(volume);
+            change(&mut record, &mut lifecycle);
+            // An expiry would otherwise strike when the resource lets go of the database.
+            lifecycle
+                .expires_at_ms
+                .take_if(|_| record.binding.owner.is_some());
             if was_deleting && record.stage != Stage::Deleting {
                 return Err(Problem::conflict(format!(
                     "database {} is being deleted",
@@ -149,7 +188,7 @@ impl Volumes {
                 )));
             }
             // Also if nothing changes: an earlier save may have failed, and still have reached a node.
-            self.save(&record).await.map(|()| record)
+            self.save_all(&record, lifecycle).await.map(|()| record)
         };
         let amended = with_name_lock(&config, &lock, amending).await;
         amended.map_err(|_| {
@@ -198,11 +237,11 @@ impl Volumes {
         self.refresh().await.is_ok() && self.catalog().get(volume).is_none()
     }
 
-    pub(super) async fn store(&self, record: &Record) -> Result<(), Problem> {
-        let content = serde_json::to_vec(&self.catalog().stored(record)).map_err(Problem::invalid)?;
+    pub(super) async fn store(&self, record: &Record, lifecycle: Lifecycle) -> Result<(), Problem> {
+        let stored = self.catalog().stored(record.clone(), lifecycle);
+        let content = serde_json::to_vec(&stored).map_err(Problem::invalid)?;
         let saved = save_record(&self.config(Some(record.volume))?, content).await;
-        self.catalog()
-            .put(saved.map_err(Problem::unavailable)?, record.clone());
+        self.catalog().put(saved.map_err(Problem::unavailable)?, stored);
         Ok(())
     }
 
@@ -215,9 +254,13 @@ impl Volumes {
     /// Updates the catalog with a new survey.
     async fn learn(&self) -> Result<Arc<Survey>, Problem> {
         let survey = self.survey(Duration::ZERO).await?;
-        let gone = self.catalog().update(&survey);
-        gone.into_iter().for_each(|volume| self.0.keys.forget(volume));
+        self.take_in(&survey);
         Ok(survey)
+    }
+
+    pub(super) fn take_in(&self, survey: &Survey) {
+        let gone = self.catalog().update(survey);
+        gone.into_iter().for_each(|volume| self.0.keys.forget(volume));
     }
 
     /// Returns the volumes with this name, apart from deleted ones.

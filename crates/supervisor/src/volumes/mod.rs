@@ -4,6 +4,7 @@
 //! * `survey`: the status of all segments. Everything that polls uses it, because it opens none
 //! * `catalog`: local copies of the records, and notes on unfinished work
 //! * `create`, `point_in_time`, `delete`: volumes come and go
+//! * `succession`: a database gets another volume, or another name
 //! * `servers`, `storage`, `doctor`: their state
 //! * `healing`: the replacement of members while there is no writer
 //! * `layout`: quotas and shares
@@ -27,9 +28,11 @@ mod runner;
 mod servers;
 mod steps;
 mod storage;
+mod succession;
 mod survey;
 
+pub(crate) use catalog::EarlierRecord;
 pub use handle::{Options, Volumes};
 pub use layout::{WantedShares, check_quota};
 pub use point_in_time::resolve_time;
-pub(crate) use runner::OPERATION_THREAD;
+pub(crate) use runner::{OPERATION_THREAD, Progress};

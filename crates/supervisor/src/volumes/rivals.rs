@@ -105,7 +105,9 @@ impl Volumes {
             else {
                 continue;
             };
-            if located.membership.source().is_some() {
+            // The local copy of the record may be older than a restore.
+            self.take_in(&survey);
+            if located.membership.source().is_some() || self.withholds_servers(volume) {
                 return false;
             }
             let confirmed_at = self

@@ -3,12 +3,14 @@
 //! Their futures are not `Send`, and a canceled one must leave no task. So each has a thread and a runtime of its own.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use api::Problem;
 use client::{ClientConfig, Timeouts};
 use operations::archive::source::Source;
 use operations::heal::Outcomes;
 use operations::{Caller, Context, FailureKind};
+use parking_lot::Mutex;
 use tls::Expiry;
 use tokio::sync::oneshot;
 use types::VolumeId;
@@ -18,8 +20,32 @@ use super::Volumes;
 /// The name of the threads whose panic fails only their operation.
 pub(crate) const OPERATION_THREAD: &str = "operation";
 
+tokio::task_local! {
+    static PROGRESS: Progress;
+}
+
+/// The latest line about some work, for its user.
+#[derive(Clone, Default)]
+pub(crate) struct Progress(Arc<Mutex<Option<String>>>);
+
+impl Progress {
+    pub fn get(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+
+    pub fn set(&self, text: String) {
+        *self.0.lock() = Some(text);
+    }
+
+    /// Receives the progress of the procedures that `work` runs.
+    pub async fn scope<T>(&self, work: impl Future<Output = T>) -> T {
+        PROGRESS.scope(self.clone(), work).await
+    }
+}
+
 struct Supervisor {
     config: ClientConfig,
+    progress: Progress,
     notes: PathBuf,
 }
 
@@ -37,6 +63,7 @@ impl Caller for Supervisor {
 
     fn progress(&self, text: &str) {
         tracing::debug!("{}", text.escape_debug());
+        self.progress.set(text.to_owned());
     }
 
     fn warn(&self, text: &str) {
@@ -75,10 +102,18 @@ impl Volumes {
         let mut config = self.config(volume)?;
         config.transport.timeouts = Timeouts::default();
         let notes = self.0.options.data_dir.join("catalog/pg_quorum");
+        let progress = PROGRESS.try_with(Progress::clone).unwrap_or_default();
         let (mut answer, result) = oneshot::channel();
         let span = tracing::info_span!("operation", volume = volume.map(tracing::field::display));
         let work = move || {
-            let (caller, _entered) = (&Supervisor { config, notes }, span.enter());
+            let (caller, _entered) = (
+                &Supervisor {
+                    config,
+                    progress,
+                    notes,
+                },
+                span.enter(),
+            );
             let unless_canceled = async {
                 tokio::select! {
                     outcome = operation(Context { caller, volume }) => outcome,
@@ -103,10 +138,15 @@ impl Volumes {
 
     /// Returns the access to the archive that the nodes name.
     pub(super) fn archive(&self) -> Source {
+        let file = |flag: &Option<PathBuf>, variable| {
+            let named = std::env::var_os(variable).filter(|path| !path.is_empty());
+            flag.clone().or(named.map(PathBuf::from))
+        };
+        let options = &self.0.options;
         Source {
             from: None,
-            archive_credentials: self.0.options.archive_credentials.clone(),
-            archive_key: self.0.options.archive_key.clone(),
+            archive_credentials: file(&options.archive_credentials, "PG_QUORUM_ARCHIVE_CREDENTIALS"),
+            archive_key: file(&options.archive_key, "PG_QUORUM_ARCHIVE_KEY"),
         }
     }
 }

@@ -53,7 +53,7 @@ fn list_command(help: &Help, listing: &mut Listing) {
         let words = names
             .into_iter()
             .flatten()
-            .flat_map(|names| names.split([' ', ',']));
+            .flat_map(|names| names.split([' ', ',', '[']));
         for flag in words.filter(|word| word.starts_with('-')) {
             let item = format!("flag {command} {flag}");
             listing.add(format!("{item}: {kind}"));

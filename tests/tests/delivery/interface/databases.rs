@@ -16,7 +16,7 @@ use super::survey::Survey;
 use super::{exits, json, openapi, reference};
 
 /// Commands and their arguments.
-pub const RUNS: [(&str, &str); 14] = [
+pub const RUNS: [(&str, &str); 19] = [
     ("database use", ""),
     ("database create", "shop"),
     ("database branch", "shop copy --time now"),
@@ -29,7 +29,12 @@ pub const RUNS: [(&str, &str); 14] = [
     ("database stop", "shop"),
     ("database start", "shop"),
     ("database failover", "shop"),
+    ("database restore", "copy --from shop --yes"),
+    ("database reset", "copy --yes"),
+    ("database wait", "copy"),
+    ("database cancel", "copy"),
     ("database delete", "copy --yes"),
+    ("database rename", "shop store"),
     ("database adopt", "old"),
 ];
 
@@ -86,6 +91,10 @@ fn list_commands(service: &Service, listing: &mut Listing) {
     };
     for (command, arguments) in RUNS {
         let (title, words) = (format!("quorumctl {command}"), format!("{command} {arguments}"));
+        if command == "database cancel" {
+            let mut failing = quorumctl("database restore copy --time 2001-01-01T00:00:00Z --yes");
+            assert!(!failing.output().unwrap().status.success());
+        }
         let mut refused = quorumctl(&words);
         refused
             .arg("--admin-token")
@@ -100,7 +109,7 @@ fn list_commands(service: &Service, listing: &mut Listing) {
         }
     }
     for (title, words) in [
-        ("quorumctl database create (repeated)", "database create shop"),
+        ("quorumctl database create (repeated)", "database create store"),
         (
             "quorumctl database show (unknown database)",
             "database show missing",

@@ -48,9 +48,10 @@ impl<'a> Schema<'a> {
 
     /// Returns another schema of the document. The chart's definitions are followed, because users never see their names.
     pub fn at(self, node: &'a Value) -> Self {
+        let is_one_key = elements(&node["oneOf"]).all(|choice| members(&choice["properties"]).len() == 1);
         let is_known = node["allOf"].is_null()
             && node["anyOf"].is_null()
-            && (node["oneOf"].is_null() || node["oneOf"] == json!([node["oneOf"][0], {"type": "null"}]));
+            && (is_one_key || node["oneOf"] == json!([node["oneOf"][0], {"type": "null"}]));
         assert!(is_known, "unknown combination of schemas: {node}");
         match text(&node["$ref"]).strip_prefix("#/definitions/") {
             Some(name) => self.at(&self.document["definitions"][name]),
@@ -60,7 +61,14 @@ impl<'a> Schema<'a> {
 
     /// Returns a keyword's value, also from a choice between a schema and null.
     pub fn get(self, keyword: &str) -> &'a Value {
-        self.node.get(keyword).unwrap_or(&self.node["oneOf"][0][keyword])
+        match self.node.get(keyword) {
+            None if self.is_optional() => &self.node["oneOf"][0][keyword],
+            value => value.unwrap_or(&Value::Null),
+        }
+    }
+
+    fn is_optional(self) -> bool {
+        self.node["oneOf"][1]["type"] == "null"
     }
 
     /// Returns the name of the OpenAPI component that it refers to.
@@ -84,13 +92,15 @@ impl<'a> Schema<'a> {
 
     pub fn is_nullable(self) -> bool {
         self.get("nullable") == true
-            || self.get("oneOf").is_array()
+            || self.is_optional()
             || elements(self.get("type")).any(|name| name == "null")
     }
 
     pub fn fields(self) -> impl Iterator<Item = (&'a String, Self)> {
+        let choices = elements(self.get("oneOf")).filter(move |_| !self.is_optional());
         members(self.get("properties"))
             .into_iter()
+            .chain(choices.flat_map(|choice| members(&choice["properties"])))
             .map(move |(name, node)| (name, self.at(node)))
     }
 

@@ -119,6 +119,30 @@ fn restore_from_archive(plain: bool) {
     assert_eq!(segments(&service), [1; 6]);
     let branch = service.database(&["branch", "shop", "then", "--time", &asleep]);
     assert_eq!([rows(&service, &branch), rows(&service, &shop)], ["{1}", "{1,2}"]);
+    service.run(&["restore", "shop", "--time", &asleep, "--yes"]);
+    assert_eq!(rows(&service, &shop), "{1}");
+    comes_back_from_the_archive(&service, &shop);
+}
+
+/// By now, the database has another volume than that with which its name first came into the archive.
+fn comes_back_from_the_archive(service: &Service, shop: &Access) {
+    service.run(&["set", "shop", "--allow=127.0.0.1"]);
+    service.psql(&shop.uri, "INSERT INTO t VALUES (3)");
+    let before = service.show("shop");
+    capture(
+        service
+            .quorumctl_for(before.volume)
+            .args(["archive", "status", "--wait=2min"]),
+    )
+    .unwrap();
+    service.run(&["delete", "shop", "--yes"]);
+    let mut restore = service.cluster.quorumctl();
+    restore.args(["volume", "restore", "--volume=shop", "--name=shop", "--from"]);
+    capture(restore.arg(service.directory().join("archive"))).unwrap();
+    let adopted: Access = service.database(&["adopt", "shop"]);
+    assert_eq!(adopted.uri, shop.uri);
+    assert_eq!(rows(service, shop), "{1,3}");
+    assert_eq!(service.show("shop").policy, before.policy);
 }
 
 #[test]

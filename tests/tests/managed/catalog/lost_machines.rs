@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use api::{Access, CopyState};
+use api::{Access, CopyState, State};
 use deployment::capture;
 use pg_quorum_tests::service::{Service, TIMEOUT};
 use pg_quorum_tests::wait_for;
@@ -44,6 +44,38 @@ fn databases_outlive_a_disk_and_their_supervisor_but_not_their_deletion() {
     assert_eq!(service.show("shop").policy.ignored_roles, ["monitor"]);
     service.start_gateway(0);
     assert_eq!(rows(&service, &shop), "{1}");
+}
+
+#[test]
+fn databases_keep_their_policy_and_their_uri_when_the_keys_are_lost() {
+    let service = Service::start("catalog-lost-keys");
+    let shop = service.create("shop", &["--sleep-after=never", "--protected"]);
+    service.create("closed", &["--allow=127.0.0.9"]);
+    service.run(&["stop", "closed"]);
+    let policies = || ["shop", "closed"].map(|name| service.show(name).policy);
+    let before = policies();
+
+    service.kill_supervisor();
+    fs::remove_dir_all(service.supervisor.keys()).expect("remove the keys");
+    fs::remove_file(service.supervisor.process().data.join("keys.id")).expect("remove their note");
+    service.start_supervisor();
+    let adopted: Access = service.database(&["adopt", "shop"]);
+    service.run(&["adopt", "closed"]);
+
+    assert_eq!(policies(), before);
+    assert_eq!(service.show("closed").state, State::Stopped);
+    assert!(
+        service
+            .refused(&["delete", "shop", "--yes"])
+            .contains("protected")
+    );
+    let password = shop.uri.split([':', '@']).nth(2).expect("a password");
+    assert_eq!(adopted.uri, shop.uri.replace(&format!(":{password}"), ""));
+    wait_for("an answer", TIMEOUT, || {
+        service.try_psql(&shop.uri, "SELECT").is_ok()
+    });
+    let renewed: Access = service.database(&["reset-password", "shop"]);
+    service.psql(&renewed.uri, "SELECT");
 }
 
 fn a_sleeper_is_healed(service: &mut Service) {

@@ -3,6 +3,7 @@
 mod commands;
 mod forwarding;
 mod long;
+mod operations;
 mod sleep;
 mod storage;
 mod troubles;

@@ -59,6 +59,8 @@ pub struct Database {
     pub replicated: Rows,
     /// When the volume became the primary. Branches go back no further.
     pub primary_since_ms: u64,
+    /// When the last restore had ended. A commit that began before may be in the former state.
+    pub restored_at_ms: u64,
     pub superseded: Option<Superseded>,
     /// A follower that was deleted while it could not tell its source.
     pub missed_follower: Option<uuid::Uuid>,
@@ -75,6 +77,7 @@ impl Database {
             ledger,
             replicated: Rows::new(),
             primary_since_ms: super::ledger::now_ms(),
+            restored_at_ms: 0,
             superseded: None,
             missed_follower: None,
         }
@@ -150,6 +153,9 @@ impl Model {
                     "the former primary has acknowledged {outcome:?}"
                 );
                 superseded.stranded.insert(outcome.row);
+                attempt.confirmed_ms = None;
+            }
+            if attempt.began_ms <= database.restored_at_ms {
                 attempt.confirmed_ms = None;
             }
             database.ledger.0.insert(outcome.row, attempt);

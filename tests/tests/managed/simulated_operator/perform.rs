@@ -1,6 +1,6 @@
 //! The commands of each verb, as the manual gives them, and their effects on the model.
 
-use api::{Access, ComputeState, Policy, State};
+use api::{Access, ComputeState, DatabaseDetails, Policy, State};
 use deployment::{Signal, kill};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -29,6 +29,8 @@ pub fn perform(step: &Step, world: &mut World, model: &mut Model, clients: Optio
         Verb::Set(name, region, change) => operator.set(name, region, change),
         Verb::ResetPassword(name) => operator.reset_password(name),
         Verb::Branch(name, branch, back) => operator.branch(name, branch, back, clients.unwrap()),
+        Verb::Restore(name, back) => operator.restore(name, back),
+        Verb::Rename(name, new_name) => operator.rename(name, new_name, clients.unwrap()),
         Verb::Sleep(name, region) => operator.sleep(name, region),
         Verb::Split(name, region) => operator.split(name, region),
         Verb::Follow(name) => operator.follow(name),
@@ -179,6 +181,41 @@ impl Operator<'_> {
             database.side(region).shares = checks::shares(self.world, region, branch);
         }
         self.model.databases.insert(branch.to_owned(), database);
+    }
+
+    fn restore(&mut self, name: &str, back: u64) {
+        let (region, now) = (self.primary(name), now_ms());
+        let time_ms = now - (now - self.model.database(name).primary_since_ms) * back / 100;
+        let time = jiff::Timestamp::from_millisecond(time_ms.cast_signed()).unwrap();
+        self.run::<Value>(region, &format!("database restore {name} --time {time} --yes"));
+        let restored_at_ms = now_ms();
+        // A repetition may have left a second one.
+        let listed: Vec<DatabaseDetails> = self.world.run(region, "database list");
+        for former in listed.iter().filter(|it| it.lifecycle.former_state.is_some()) {
+            let command = format!("database delete {} --yes", former.database.name);
+            self.world.insist::<Value>(region, &command);
+        }
+        let volume = eventually(|| show(self.world, region, name)).volume;
+        let shares = checks::shares(self.world, region, name);
+        let database = self.model.database(name);
+        database.ledger = database.ledger.at(time_ms, time_ms);
+        (database.primary_since_ms, database.restored_at_ms) = (restored_at_ms, restored_at_ms);
+        let side = database.side(region);
+        (side.access.volume, side.shares) = (volume, shares);
+    }
+
+    fn rename(&mut self, name: &str, new_name: &str, clients: &Clients) {
+        let region = self.primary(name);
+        self.run::<Value>(region, &format!("database rename {name} {new_name}"));
+        let mut database = self.model.databases.remove(name).unwrap();
+        let attempts = clients.so_far().into_iter().map(|it| (it.row, it.attempt));
+        database.ledger.0.extend(attempts);
+        let access = &mut database.side(region).access;
+        access.name = new_name.parse().unwrap();
+        for uri in [&mut access.uri, &mut access.reader_uri] {
+            *uri = uri.replace(&format!(".{name}"), &format!(".{new_name}"));
+        }
+        self.model.databases.insert(new_name.to_owned(), database);
     }
 
     fn sleep(&mut self, name: &str, region: Region) {

@@ -40,6 +40,9 @@ pub enum Verb {
     ResetPassword(Name),
     /// The original, the branch, and how far to go back, in percent of the time for which the original has been the primary.
     Branch(Name, Name, Option<u64>),
+    /// How far to go back, as for a branch.
+    Restore(Name, u64),
+    Rename(Name, Name),
     Sleep(Name, Region),
     Split(Name, Region),
     Follow(Name),
@@ -57,7 +60,7 @@ pub enum Verb {
 
 impl Verb {
     /// The number of names.
-    pub const COUNT: usize = 20;
+    pub const COUNT: usize = 22;
 
     /// What must reach a follower has names of its own, so that it is chosen as often as the rest.
     pub fn name(self, model: &Model) -> &'static str {
@@ -71,6 +74,8 @@ impl Verb {
             Verb::Set(..) => "set",
             Verb::ResetPassword(_) => "reset password",
             Verb::Branch(..) => "branch",
+            Verb::Restore(..) => "restore",
+            Verb::Rename(..) => "rename",
             Verb::Sleep(..) => "sleep",
             Verb::Split(..) => "split",
             Verb::Follow(_) => "follow",
@@ -94,6 +99,8 @@ impl Verb {
             | Verb::Set(name, ..)
             | Verb::ResetPassword(name)
             | Verb::Branch(name, ..)
+            | Verb::Restore(name, _)
+            | Verb::Rename(name, _)
             | Verb::Sleep(name, _)
             | Verb::Split(name, _)
             | Verb::Follow(name)
@@ -227,6 +234,10 @@ fn of_database(
         verbs.push(Verb::Failover(name));
         let back = random.random_bool(0.5).then(|| random.random_range(0..100));
         verbs.extend(unused.map(|branch| Verb::Branch(name, branch, back)));
+        if !database.is_in_both_regions() && database.missed_follower.is_none() {
+            verbs.push(Verb::Restore(name, random.random_range(0..100)));
+            verbs.extend(unused.map(|new_name| Verb::Rename(name, new_name)));
+        }
     }
     // A promotion would lose a change that the follower has not got, and the model does not know whether it has.
     if model.is_up(primary)

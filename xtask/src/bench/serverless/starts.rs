@@ -17,9 +17,9 @@ use crate::bench::start::seconds_to_answer;
 
 const LOOKUP: &str = "SELECT abalance FROM pgbench_accounts WHERE aid = 1";
 /// The size of pgbench's tables at scale 1.
-const MB_PER_SCALE: u32 = 15;
+pub(super) const MB_PER_SCALE: u32 = 15;
 /// The pages and the log on six nodes, and in the compute's directory.
-const COPIES_ON_DISK: f64 = 14.0;
+pub(super) const COPIES_ON_DISK: f64 = 14.0;
 
 fn small_scale(bench: &Bench<'_>) -> u32 {
     if bench.options.quick { 1 } else { 7 }

@@ -5,12 +5,14 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use api::{Change, DatabaseName, Logs, PolicyChange};
+use api::{Change, DatabaseName, LifecycleChange, Logs, PolicyChange};
 use archive::Timestamp;
-use clap::{Args, Subcommand, value_parser};
+use clap::builder::BoolishValueParser;
+use clap::{ArgGroup, Args, Subcommand, value_parser};
 use types::ShareCount;
 
-use super::policy::PolicyFlags;
+use super::operations::Consent;
+use super::policy::{PolicyFlags, parse_idle_time, parse_milliseconds};
 use super::supervisors::SupervisorFlags;
 use crate::commands::quota::QuotaFlag;
 
@@ -50,6 +52,8 @@ pub enum Request {
         storage: StorageFlags,
         #[command(flatten)]
         policy: PolicyFlags,
+        #[command(flatten)]
+        lifecycle: LifecycleFlags,
     },
     /// Copy a database as it is now or was at a time, and print the copy's URI
     Branch {
@@ -65,8 +69,45 @@ pub enum Request {
         quota: Option<QuotaFlag>,
         #[command(flatten)]
         policy: PolicyFlags,
+        #[command(flatten)]
+        lifecycle: LifecycleFlags,
     },
-    /// Change a database's policy, parameters, access rules, quota or shares
+    /// Give a database its data of an earlier time, or that of another database; its URI stays
+    #[command(
+        group = ArgGroup::new("data").args(["time", "from"]).required(true).multiple(true),
+        after_help = "Example:\n  quorumctl database restore shop --time '10 minutes ago'"
+    )]
+    Restore {
+        /// The database
+        name: DatabaseName,
+        /// Leave out the transactions that ended after this time, such as '2026-03-01 14:30+01' or '10 minutes ago'
+        #[arg(long)]
+        time: Option<Timestamp>,
+        /// Take the data of this database, such as a former state or a branch
+        #[arg(long, value_name = "DATABASE")]
+        from: Option<DatabaseName>,
+        #[command(flatten)]
+        flags: ReplaceFlags,
+    },
+    /// Give a branch the present data of its original; its URI stays
+    Reset {
+        /// The branch
+        name: DatabaseName,
+        #[command(flatten)]
+        flags: ReplaceFlags,
+    },
+    /// Rename a database, which ends its sessions, and print its new URI
+    Rename {
+        /// The database
+        name: DatabaseName,
+        /// The new name
+        new_name: DatabaseName,
+    },
+    /// Wait for the end of a database's restore, reset or rename
+    Wait(Named),
+    /// Cancel a database's restore or reset
+    Cancel(Named),
+    /// Change a database's policy, parameters, access rules, quota, shares, protection or expiry
     #[command(
         after_help = "Example:\n  quorumctl database set shop work_mem=64MB --replicas 1:3 --hba pg_hba.conf"
     )]
@@ -77,7 +118,7 @@ pub enum Request {
     List,
     /// Make an existing volume a database: the one of the same name, or --volume
     #[command(
-        after_help = "Example:\n  quorumctl database adopt shop\n\nA follower gets the policy, superuser and password of its source's database."
+        after_help = "Example:\n  quorumctl database adopt shop\n\nIt gets the policy of the database that it follows, has been, or is a copy of."
     )]
     Adopt(AdoptFlags),
     /// Print the last lines of the logs of a database's computes
@@ -140,6 +181,54 @@ pub struct StorageFlags {
     pub without_archive: bool,
 }
 
+#[derive(Args, Debug)]
+pub struct LifecycleFlags {
+    /// Refuse to delete, rename, restore or reset the database
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(value_parser = BoolishValueParser::new(), require_equals = true)]
+    protected: Option<bool>,
+    /// Delete the database after this time, such as 7d, or never
+    #[arg(long, value_name = "DURATION", value_parser = parse_idle_time)]
+    expires: Option<u64>,
+}
+
+impl LifecycleFlags {
+    pub fn change(&self) -> Result<Option<LifecycleChange>> {
+        ensure!(
+            self.protected != Some(true) || self.expires.unwrap_or(0) == 0,
+            "a database cannot both be protected and expire"
+        );
+        let change = LifecycleChange {
+            is_protected: self.protected,
+            expires_after_ms: self.expires,
+        };
+        Ok(Some(change).filter(|change| *change != LifecycleChange::default()))
+    }
+}
+
+#[derive(Args, Debug)]
+pub struct ReplaceFlags {
+    /// How long to keep the present data, so that this can be undone [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_milliseconds)]
+    pub keep: Option<u64>,
+    /// Only print the plan
+    #[arg(long)]
+    check: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+impl ReplaceFlags {
+    pub fn consent(&self) -> Consent {
+        match (self.check, self.yes) {
+            (true, _) => Consent::OnlyPlan,
+            (false, true) => Consent::Given,
+            (false, false) => Consent::Ask,
+        }
+    }
+}
+
 /// Returns a quota as the API takes it.
 pub fn quota_bytes(flag: Option<QuotaFlag>) -> Option<u64> {
     flag.map(|QuotaFlag(bytes)| bytes.map_or(0, NonZeroU64::get))
@@ -182,10 +271,13 @@ pub struct SetFlags {
     storage: StorageFlags,
     #[command(flatten)]
     policy: PolicyFlags,
+    #[command(flatten)]
+    pub lifecycle: LifecycleFlags,
 }
 
 impl SetFlags {
-    pub fn change(&self) -> Result<Change> {
+    /// Returns `None` if only the protection or the expiry changes.
+    pub fn change(&self) -> Result<Option<Change>> {
         let assigned = self
             .parameters
             .iter()
@@ -197,15 +289,14 @@ impl SetFlags {
         }
         let (policy, has_file) = (self.policy.change(), self.hba.is_some() || self.ident.is_some());
         let has_storage = self.storage.quota.is_some() || self.storage.shares.is_some();
-        ensure!(
-            has_file || has_storage || !parameters.is_empty() || policy != PolicyChange::default(),
-            "nothing to change: expected PARAMETER=VALUE, or a flag such as --sleep-after"
-        );
+        if !has_file && !has_storage && parameters.is_empty() && policy == PolicyChange::default() {
+            return Ok(None);
+        }
         ensure!(
             !has_file || self.hba != self.ident,
             "--hba and --ident must be different files"
         );
-        Ok(Change {
+        Ok(Some(Change {
             policy,
             parameters,
             hba: self.hba.as_deref().map(read).transpose()?,
@@ -214,7 +305,7 @@ impl SetFlags {
             quota_bytes: quota_bytes(self.storage.quota),
             shares: self.storage.shares.map(u32::from),
             without_archive: self.storage.without_archive,
-        })
+        }))
     }
 }
 

@@ -94,11 +94,11 @@ fn parse_replicas(text: &str) -> Result<Bounds<u32>> {
     })
 }
 
-fn parse_milliseconds(text: &str) -> Result<u64> {
+pub(super) fn parse_milliseconds(text: &str) -> Result<u64> {
     Ok(text.parse::<Seconds>()?.0.as_millis().try_into()?)
 }
 
-fn parse_idle_time(text: &str) -> Result<u64> {
+pub(super) fn parse_idle_time(text: &str) -> Result<u64> {
     if is_word(text, "never") || is_word(text, "off") {
         return Ok(0);
     }

@@ -1,12 +1,14 @@
 //! Sends a command's request, and prints the answer.
 
-use std::io::{IsTerminal, stdin};
-
 use anyhow::{Context, Result, anyhow, ensure};
-use api::{Access, Adopt, Branch, Client, Create, Database, DatabaseName, Failover, Logs, Method, State};
+use api::{
+    Access, Adopt, Branch, Client, Create, DatabaseDetails, DatabaseName, Failover, LifecycleChange, Logs,
+    Method, Rename, Reset, Restore, State,
+};
 use serde::Serialize;
 
-use super::flags::{Action, AdoptFlags, DatabaseCommand, Named, Request, quota_bytes};
+use super::flags::{Action, AdoptFlags, DatabaseCommand, Named, Request, SetFlags, quota_bytes};
+use super::operations::{Consent, ask_for_name};
 use super::text;
 use crate::invocation::Invocation;
 use crate::output::{print_held_back, print_json, print_text};
@@ -38,12 +40,12 @@ pub async fn run(
     Ok(true)
 }
 
-struct Session {
-    client: Client,
+pub(super) struct Session {
+    pub client: Client,
     json: bool,
 }
 
-fn path(name: &DatabaseName, rest: &str) -> String {
+pub(super) fn path(name: &DatabaseName, rest: &str) -> String {
     format!("{DATABASES}/{name}{rest}")
 }
 
@@ -56,7 +58,9 @@ impl Session {
                 postgres,
                 storage,
                 policy,
+                lifecycle,
             } => {
+                let lifecycle = lifecycle.change()?;
                 let body = Create {
                     name: name.clone(),
                     postgres: *postgres,
@@ -65,7 +69,9 @@ impl Session {
                     shares: storage.shares.map(u32::from),
                     without_archive: storage.without_archive,
                 };
-                self.print(client.send(Method::POST, DATABASES, &body).await?, text::uri)
+                let access = client.send(Method::POST, DATABASES, &body).await?;
+                self.complete_creation(name, lifecycle).await?;
+                self.print(access, text::uri)
             }
             Request::Branch {
                 original,
@@ -73,17 +79,20 @@ impl Session {
                 time,
                 quota,
                 policy,
+                lifecycle,
             } => {
+                let lifecycle = lifecycle.change()?;
                 let body = Branch {
                     name: name.clone(),
                     time: time.map(text::rfc3339),
                     policy: policy.change(),
                     quota_bytes: quota_bytes(*quota),
                 };
-                let earlier = self.show(name).await.ok();
+                let earlier = self.show(name).await.ok().map(|details| details.database);
                 let access = client
                     .send(Method::POST, &path(original, "/branches"), &body)
                     .await?;
+                self.complete_creation(name, lifecycle).await?;
                 let is_new = earlier.as_ref().is_none_or(|it| it.state == State::Creating);
                 if let Some(earlier) = earlier.filter(|_| time.is_none()) {
                     eprintln!("quorumctl: {}", text::existing_branch(&earlier));
@@ -95,15 +104,45 @@ impl Session {
                 }
                 self.print(access, text::uri)
             }
-            Request::Set(flags) => {
-                let database = client
-                    .send(Method::PATCH, &path(&flags.name, ""), &flags.change()?)
-                    .await?;
-                self.print(database, text::changed)
+            Request::Restore {
+                name,
+                time,
+                from,
+                flags,
+            } => {
+                let restore = Restore {
+                    time: time.map(text::rfc3339),
+                    from: from.clone(),
+                    keep_ms: flags.keep,
+                };
+                self.operate(name, api::Action::Restore(restore), flags.consent())
+                    .await
             }
+            Request::Reset { name, flags } => {
+                let reset = Reset { keep_ms: flags.keep };
+                self.operate(name, api::Action::Reset(reset), flags.consent())
+                    .await
+            }
+            Request::Rename { name, new_name } => {
+                // A repetition finds the database under its new name.
+                let action = api::Action::Rename(Rename { to: new_name.clone() });
+                if self.show(name).await.is_err()
+                    && let Ok(renamed) = self.show(new_name).await
+                    && renamed
+                        .lifecycle
+                        .operation
+                        .is_some_and(|it| it.database == *name && it.action == action)
+                {
+                    return self.wait(new_name).await;
+                }
+                self.operate(name, action, Consent::Given).await
+            }
+            Request::Wait(Named { name }) => self.wait(name).await,
+            Request::Cancel(Named { name }) => self.cancel(name).await,
+            Request::Set(flags) => self.set(flags).await,
             Request::Show(Named { name }) => self.print(self.show(name).await?, text::show),
             Request::List => {
-                let databases: Vec<Database> = client.call(Method::GET, DATABASES).await?;
+                let databases: Vec<DatabaseDetails> = client.call(Method::GET, DATABASES).await?;
                 self.print(databases, |databases| text::list(databases))
             }
             Request::Adopt(flags) => self.adopt(flags, volume).await,
@@ -138,7 +177,7 @@ impl Session {
         }
     }
 
-    fn print<T: Serialize>(&self, answer: T, format: impl FnOnce(&T) -> String) -> Result<()> {
+    pub(super) fn print<T: Serialize>(&self, answer: T, format: impl FnOnce(&T) -> String) -> Result<()> {
         if self.json {
             print_json(&answer)
         } else {
@@ -146,8 +185,45 @@ impl Session {
         }
     }
 
-    async fn show(&self, name: &DatabaseName) -> Result<Database> {
+    pub(super) async fn show(&self, name: &DatabaseName) -> Result<DatabaseDetails> {
         Ok(self.client.call(Method::GET, &path(name, "")).await?)
+    }
+
+    async fn set(&self, flags: &SetFlags) -> Result<()> {
+        let (change, lifecycle) = (flags.change()?, flags.lifecycle.change()?);
+        let mut changed = None;
+        if let Some(change) = change {
+            changed = Some(
+                self.client
+                    .send(Method::PATCH, &path(&flags.name, ""), &change)
+                    .await?,
+            );
+        }
+        if let Some(change) = lifecycle {
+            changed = Some(self.change_lifecycle(&flags.name, &change).await?);
+        }
+        let changed = changed
+            .context("nothing to change: expected PARAMETER=VALUE, or a flag such as --sleep-after")?;
+        self.print(changed, text::changed)
+    }
+
+    async fn change_lifecycle(
+        &self,
+        name: &DatabaseName,
+        change: &LifecycleChange,
+    ) -> Result<DatabaseDetails> {
+        Ok(self
+            .client
+            .send(Method::PATCH, &path(name, "/lifecycle"), change)
+            .await?)
+    }
+
+    async fn complete_creation(&self, name: &DatabaseName, change: Option<LifecycleChange>) -> Result<()> {
+        if let Some(change) = change {
+            let changed = self.change_lifecycle(name, &change).await;
+            changed.with_context(|| format!("database {name} exists, but lacks its protection or expiry"))?;
+        }
+        Ok(())
     }
 
     async fn adopt(&self, flags: &AdoptFlags, volume: Option<&str>) -> Result<()> {
@@ -190,27 +266,26 @@ impl Session {
 
     async fn delete(&self, name: &DatabaseName, is_confirmed: bool) -> Result<()> {
         let shown = self.show(name).await;
-        for follower in shown.iter().flat_map(|database| &database.regions.followers) {
+        for follower in shown
+            .iter()
+            .flat_map(|details| &details.database.regions.followers)
+        {
             eprintln!(
                 "quorumctl: volume {} follows this database, and will stay without a source: promote or delete it",
                 follower.volume
             );
         }
         if !is_confirmed {
-            shown?;
             ensure!(
-                stdin().is_terminal(),
-                "deleting database {name} cannot be undone; confirm it with --yes"
+                !shown?.lifecycle.is_protected,
+                "database {name} is protected: first run `quorumctl database set {name} --protected=false`"
             );
-            eprint!("Delete database {name} and all of its data? This cannot be undone. Type its name: ");
-            let mut answer = String::new();
-            stdin()
-                .read_line(&mut answer)
-                .context("could not read the answer")?;
-            ensure!(
-                answer.trim() == name.as_str(),
-                "the name does not match; nothing was deleted"
-            );
+            ask_for_name(
+                name,
+                &format!("Delete database {name} and all of its data? This cannot be undone."),
+                &format!("deleting database {name} cannot be undone"),
+                "deleted",
+            )?;
         }
         self.client.call::<()>(Method::DELETE, &path(name, "")).await?;
         self.print(serde_json::json!({ "deleted": name }), |_| {

@@ -2,7 +2,10 @@
 
 use std::num::NonZeroU64;
 
-use api::{Access, Bounds, Compute, ComputeState, Database, Layout, Policy, Role, ShareCopies, Usage};
+use api::{
+    Access, Bounds, Compute, ComputeState, Database, DatabaseDetails, Layout, Lifecycle, Operation,
+    OperationState, Policy, Role, ShareCopies, Usage,
+};
 use archive::Timestamp;
 use quorum::quota::QuotaUsage;
 use serde::Serialize;
@@ -28,12 +31,26 @@ pub fn rfc3339(time: Timestamp) -> String {
     time.to_string().replace(' ', "T").replace("+00", "Z")
 }
 
+fn timestamp(time_ms: u64) -> Timestamp {
+    const MICROSECONDS_UNTIL_2000: i64 = 946_684_800_000_000;
+    Timestamp::from_postgres(time_ms.cast_signed() * 1000 - MICROSECONDS_UNTIL_2000)
+}
+
+/// Returns the result of a restore or a reset.
+pub fn replaced(operation: &Operation) -> String {
+    let name = &operation.database;
+    let undo = operation
+        .former_state
+        .as_ref()
+        .map(|former| format!(" To undo this:\n  quorumctl database restore {name} --from {former}"));
+    format!("Database {name} has its new data.{}\n", undo.unwrap_or_default())
+}
+
 /// Returns the note for a command that has found its branch, and so has not copied the original's present data.
 pub fn existing_branch(branch: &Database) -> String {
-    const MICROSECONDS_UNTIL_2000: i64 = 946_684_800_000_000;
-    let made = Timestamp::from_postgres(branch.created_at_ms.cast_signed() * 1000 - MICROSECONDS_UNTIL_2000);
+    let made = timestamp(branch.created_at_ms);
     format!(
-        "the branch {} already exists, and has the data of {made}, {} s ago. For the present data, delete it first",
+        "the branch {} already exists, and has the data of {made}, {} s ago. For the present data, reset it",
         branch.name,
         Timestamp::now().since(made).as_secs()
     )
@@ -51,7 +68,7 @@ pub fn reader_uri(access: &Access) -> String {
     format!("{}\n", access.reader_uri)
 }
 
-pub fn state(database: &Database) -> String {
+pub fn state(DatabaseDetails { database, .. }: &DatabaseDetails) -> String {
     let writer = database
         .computes
         .iter()
@@ -64,22 +81,26 @@ pub fn state(database: &Database) -> String {
     ) + &problems(database)
 }
 
-pub fn changed(database: &Database) -> String {
+pub fn changed(DatabaseDetails { database, .. }: &DatabaseDetails) -> String {
     format!("Changed database {}.\n", database.name) + &problems(database)
 }
 
-pub fn list(databases: &[Database]) -> String {
+pub fn list(databases: &[DatabaseDetails]) -> String {
     if databases.is_empty() {
         return "There are no databases. Create one with `quorumctl database create NAME`.\n".to_owned();
     }
-    let row = |database: &Database| {
+    let row = |DatabaseDetails { database, lifecycle }: &DatabaseDetails| {
         let connections: u32 = database.computes.iter().map(|compute| compute.connections).sum();
         vec![
             database.name.to_string(),
-            match database.regions.role {
-                Role::Primary => word(database.state),
-                Role::Follower => format!("{}, follower", word(database.state)),
-            },
+            [word(database.state)]
+                .into_iter()
+                .chain((database.regions.role == Role::Follower).then(|| "follower".to_owned()))
+                .chain(running(lifecycle).map(|operation| operation.action.noun().to_owned()))
+                .chain(lifecycle.is_protected.then(|| "protected".to_owned()))
+                .chain(lifecycle.expires_at_ms.map(|_| "expires".to_owned()))
+                .collect::<Vec<_>>()
+                .join(", "),
             database.postgres.to_string(),
             database.computes.len().to_string(),
             connections.to_string(),
@@ -99,7 +120,7 @@ pub fn list(databases: &[Database]) -> String {
     table(&header, &Vec::from_iter(databases.iter().map(row)))
 }
 
-pub fn show(database: &Database) -> String {
+pub fn show(DatabaseDetails { database, lifecycle }: &DatabaseDetails) -> String {
     let origin = database.origin.as_ref().map(|origin| match &origin.time {
         Some(time) => format!("{} at {time}", origin.name),
         None => origin.name.to_string(),
@@ -120,6 +141,7 @@ pub fn show(database: &Database) -> String {
         field("reader URI", [&database.reader_uri]),
         field("volume", [database.volume]),
         field("branch of", origin),
+        life(lifecycle),
         regions::facts(&database.regions)
             .into_iter()
             .map(|(label, value)| field(label, [value]))
@@ -137,6 +159,37 @@ pub fn show(database: &Database) -> String {
         sections.push(computes(&database.computes));
     }
     sections.join("\n")
+}
+
+fn running(lifecycle: &Lifecycle) -> Option<&Operation> {
+    let operation = lifecycle.operation.as_ref();
+    operation.filter(|operation| operation.state == OperationState::Running)
+}
+
+fn life(lifecycle: &Lifecycle) -> String {
+    let former = lifecycle.former_state.as_ref();
+    let operation = lifecycle.operation.as_ref().map(|operation| {
+        let problem = operation.problem.as_ref().map(|problem| &problem.message);
+        let detail = problem
+            .or(operation.progress.as_ref())
+            .map(|detail| format!(": {detail}"));
+        let (noun, began) = (operation.action.noun(), timestamp(operation.started_at_ms));
+        format!(
+            "{noun} of {began}, {}{}",
+            word(operation.state),
+            detail.unwrap_or_default()
+        )
+    });
+    [
+        field(
+            "former state",
+            former.map(|it| format!("of {} until {}", it.of, timestamp(it.until_ms))),
+        ),
+        field("protected", lifecycle.is_protected.then_some("yes")),
+        field("expires", lifecycle.expires_at_ms.map(timestamp)),
+        field("operation", operation),
+    ]
+    .concat()
 }
 
 fn problems(database: &Database) -> String {

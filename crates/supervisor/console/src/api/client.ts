@@ -41,6 +41,11 @@ export async function change(method: "POST" | "PATCH" | "DELETE", path: string, 
   }
 }
 
+/** Sends JSON to a route that changes nothing. */
+export async function ask<T>(path: string, body: string): Promise<T> {
+  return (await (await request(path, { method: "POST", body })).json()) as T;
+}
+
 async function request(path: string, options: RequestInit) {
   const response = await send(path, sessionStorage.getItem(TOKEN_KEY) ?? "", options);
   if (response.ok) return response;

@@ -62,6 +62,30 @@ export interface Regions {
   followers: { volume: string; name: string | null; relay: Relay }[];
 }
 
+export type Action =
+  { restore: { time?: string; from?: string } } | { reset: object } | { rename: { to: string } };
+
+export interface Plan {
+  action: Action;
+  effects: string[];
+}
+
+export interface Operation {
+  id: string;
+  action: Action;
+  state: "running" | "succeeded" | "failed" | "canceled";
+  started_at_ms: number;
+  progress: string | null;
+  problem: { message: string } | null;
+}
+
+export interface Lifecycle {
+  is_protected: boolean;
+  expires_at_ms: number | null;
+  former_state: { of: string; until_ms: number } | null;
+  operation: Operation | null;
+}
+
 export interface Database {
   name: string;
   volume: string;
@@ -80,6 +104,7 @@ export interface Database {
   usage: Usage;
   layout: Layout | null;
   regions: Regions;
+  lifecycle: Lifecycle;
 }
 
 export interface Access {

@@ -1,13 +1,15 @@
-// Changes of a database's policy, quota, shares, parameters and password, and its deletion.
+// Changes of a database's policy, quota, shares, parameters, password, name and lifetime, and its deletion.
 
 import { useState } from "preact/hooks";
 import { change } from "../api/client";
-import type { Database, Layout } from "../api/messages";
+import type { Database, Layout, Lifecycle } from "../api/messages";
 import { Card } from "../ui/basics";
 import { Checkbox, Field, Form, text } from "../ui/forms";
 import type { DialogName } from "./dialogs";
 import { QuotaField, readQuota, readShares, ShareFields } from "./layout";
 import { PolicyFields, readChange } from "./policy";
+
+const DAY_MS = 86_400_000;
 
 export function Settings({ database, open }: { database: Database; open: (dialog: DialogName) => void }) {
   const path = `databases/${database.name}`;
@@ -49,6 +51,13 @@ export function Settings({ database, open }: { database: Database; open: (dialog
             Reset password
           </button>
         </Card>
+        <Card title="Name">
+          <p class="muted">The name is part of this database's URIs.</p>
+          <button onClick={() => open("rename")}>Rename</button>
+        </Card>
+      </div>
+      <div class="pair">
+        <Lifetime path={path} lifecycle={database.lifecycle} />
         <Card title="Deletion">
           <p class="muted">
             Delete volume <code>{database.volume}</code>.
@@ -79,5 +88,35 @@ function Storage({ path, layout }: { path: string; layout: Layout }) {
         </Form>
       </Card>
     </div>
+  );
+}
+
+function Lifetime({ path, lifecycle }: { path: string; lifecycle: Lifecycle }) {
+  const [initial] = useState(lifecycle);
+  const save = (form: FormData) => {
+    const days = text(form, "days");
+    return change("PATCH", `${path}/lifecycle`, {
+      is_protected: form.has("protected"),
+      expires_after_ms: days === "" ? null : Math.ceil(Number(days) * DAY_MS),
+    });
+  };
+  return (
+    <Card title="Lifetime">
+      <Form action="Save lifetime" done="Saved." onSubmit={save}>
+        <Checkbox
+          label="Refuse to delete, rename, restore or reset it"
+          name="protected"
+          defaultChecked={initial.is_protected}
+        />
+        <Field
+          label="Days until it is deleted"
+          name="days"
+          type="number"
+          min={0}
+          step="any"
+          hint="0 is never. Leave it empty to change nothing."
+        />
+      </Form>
+    </Card>
   );
 }

@@ -4,8 +4,9 @@ import { useState } from "preact/hooks";
 import { change } from "../api/client";
 import type { Database } from "../api/messages";
 import { link } from "../tree";
-import { Dialog, Field, text } from "../ui/forms";
+import { Checkbox, Dialog, Field, text } from "../ui/forms";
 import { QuotaField, readQuota, readShares, ShareFields } from "./layout";
+import { RenameDialog, ReplaceDialog, ResetDialog, UndoDialog } from "./operations";
 import { CapacityFields, readCapacity } from "./policy";
 
 interface Props {
@@ -17,6 +18,9 @@ interface Props {
 export const DIALOGS = {
   branch: BranchDialog,
   restore: RestoreDialog,
+  reset: ResetDialog,
+  undo: UndoDialog,
+  rename: RenameDialog,
   failover: FailoverDialog,
   stop: StopDialog,
   password: PasswordDialog,
@@ -88,34 +92,46 @@ function localNow() {
 }
 
 function RestoreDialog({ database: { name }, databases, onClose }: Props) {
-  const [initial] = useState(localNow);
-  const [local, setLocal] = useState(initial);
+  const [local, setLocal] = useState(localNow);
   const time = Number.isNaN(Date.parse(local)) ? null : new Date(local).toISOString();
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   const hint = time
     ? `In your time zone (${zone}). This is ${time.slice(0, 19).replace("T", " ")} UTC.`
     : "Enter a date and a time.";
-  const submit = (form: FormData) => create(`databases/${name}/branches`, form, databases, { time });
-  return (
-    <Dialog
-      title={`Restore ${name} to a time`}
-      action="Restore"
-      isDisabled={!time}
-      onSubmit={submit}
-      onClose={onClose}
-    >
-      <p>
-        This creates a new database with the data as it was then. <strong>{name}</strong> does not change.
-      </p>
-      <NameField />
+  const [isInPlace, setInPlace] = useState(false);
+  const title = `Restore ${name} to a time`;
+  const fields = (
+    <>
       <Field
         label="Time"
         hint={hint}
         type="datetime-local"
         step={1}
-        defaultValue={initial}
+        defaultValue={local}
         onInput={(event) => setLocal(event.currentTarget.value)}
       />
+      <Checkbox
+        label={`Replace the data of ${name}, and keep its URI`}
+        checked={isInPlace}
+        onInput={(event) => setInPlace(event.currentTarget.checked)}
+      />
+    </>
+  );
+  if (isInPlace) {
+    return (
+      <ReplaceDialog action={time ? { restore: { time } } : null} {...{ title, name, onClose }}>
+        {fields}
+      </ReplaceDialog>
+    );
+  }
+  const submit = (form: FormData) => create(`databases/${name}/branches`, form, databases, { time });
+  return (
+    <Dialog title={title} action="Restore" isDisabled={!time} onSubmit={submit} onClose={onClose}>
+      <p>
+        This creates a new database with the data as it was then. <strong>{name}</strong> does not change.
+      </p>
+      <NameField />
+      {fields}
     </Dialog>
   );
 }

@@ -10,6 +10,7 @@ import { Copies } from "../database/Copies";
 import { DIALOGS, type DialogName } from "../database/dialogs";
 import { Load } from "../database/Load";
 import { Logs } from "../database/Logs";
+import { LifecycleNotices } from "../database/operations";
 import { Regions } from "../database/Regions";
 import { Settings } from "../database/Settings";
 import { capitalize, moment } from "../format";
@@ -29,7 +30,7 @@ interface Props {
 
 export function DatabasePage(props: Props) {
   const { database, databases } = props;
-  const { name, state, pending_restart } = database;
+  const { name, state, pending_restart, lifecycle } = database;
   const isFollower = database.regions.role === "follower";
   const [dialog, open] = useState<DialogName | null>(null);
   const starting = useTask();
@@ -44,6 +45,7 @@ export function DatabasePage(props: Props) {
             <Title>{name}</Title>
             <Badge status={state} />
             {isFollower && <Badge status="follower" />}
+            {lifecycle.is_protected && <Badge status="protected" />}
           </div>
           <p class="muted">
             PostgreSQL {database.postgres} · <Origin {...props} />
@@ -52,6 +54,7 @@ export function DatabasePage(props: Props) {
         <fieldset class="row" aria-label="Actions" disabled={state === "creating" || state === "deleting"}>
           <button onClick={() => open("branch")}>Branch</button>
           <button onClick={() => open("restore")}>Restore</button>
+          {database.origin && <button onClick={() => open("reset")}>Reset</button>}
           <button
             disabled={isFollower || (state !== "awake" && state !== "unmanaged")}
             onClick={() => open("failover")}
@@ -59,7 +62,8 @@ export function DatabasePage(props: Props) {
             Fail over
           </button>
           {state !== "stopped" && <button onClick={() => open("stop")}>Stop</button>}
-          {(state === "stopped" || state === "sleeping") && (
+          {lifecycle.former_state && <button onClick={() => open("undo")}>Return to this state</button>}
+          {(state === "stopped" || state === "sleeping") && !lifecycle.former_state && (
             <button class="primary" aria-busy={starting.isBusy} onClick={start}>
               {state === "stopped" ? "Start" : "Wake"}
             </button>
@@ -74,6 +78,7 @@ export function DatabasePage(props: Props) {
         ))}
       </nav>
       <Notice>{database.problem ?? (state !== "awake" && starting.error)}</Notice>
+      <LifecycleNotices database={database} />
       {pending_restart.length > 0 && (
         <Notice tone="busy">These parameters change at the next start: {pending_restart.join(", ")}</Notice>
       )}

@@ -7,7 +7,13 @@ import { capitalize } from "../format";
 
 type Tone = "good" | "busy" | "quiet" | "warn" | "bad";
 type Status =
-  State | Compute["state"] | SegmentCopy["state"] | Finding["status"] | Relay["state"] | "follower";
+  | State
+  | Compute["state"]
+  | SegmentCopy["state"]
+  | Finding["status"]
+  | Relay["state"]
+  | "follower"
+  | "protected";
 
 export const TONES: Record<Status, Tone> = {
   awake: "good",
@@ -19,6 +25,7 @@ export const TONES: Record<Status, Tone> = {
   creating: "busy",
   follower: "busy",
   healing: "busy",
+  protected: "busy",
   replica: "busy",
   starting: "busy",
   sleeping: "quiet",

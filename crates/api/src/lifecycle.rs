@@ -1,0 +1,44 @@
+//! A database's protection, expiry and operation.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{Database, DatabaseName, Operation};
+
+/// A database as the API returns it. OpenAPI describes this under the name `Database`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct DatabaseDetails {
+    #[serde(flatten)]
+    pub database: Database,
+    #[serde(default)]
+    pub lifecycle: Lifecycle,
+}
+
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Lifecycle {
+    /// Whether it refuses to be deleted, renamed, restored or reset.
+    pub is_protected: bool,
+    /// When it is deleted, in milliseconds since 1970.
+    pub expires_at_ms: Option<u64>,
+    pub former_state: Option<FormerState>,
+    /// The running operation, or else the last one.
+    pub operation: Option<Operation>,
+}
+
+/// Marks the data that a restore or a reset has replaced. It can be branched, but never runs again.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct FormerState {
+    /// The name under which it has served.
+    pub of: DatabaseName,
+    /// When it was replaced, in milliseconds since 1970.
+    pub until_ms: u64,
+}
+
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LifecycleChange {
+    pub is_protected: Option<bool>,
+    /// The time from now until the database is deleted, or 0 for never.
+    #[schema(maximum = 315360000000_u64)]
+    pub expires_after_ms: Option<u64>,
+}

@@ -1,0 +1,153 @@
+//! Protection and expiry, and the other reasons for which a database is not deleted or started.
+
+use std::sync::Arc;
+
+use api::{DatabaseDetails, DatabaseName, LifecycleChange, Problem};
+use types::VolumeId;
+
+use super::Service;
+use super::change::require_complete;
+use super::database::Database;
+use super::meter::now_ms;
+use crate::lifecycle::Lifecycle;
+use crate::record::{Record, Stage};
+
+const MAX_PERIOD_MS: u64 = 3650 * 86_400_000;
+
+pub(super) fn check_period(period_ms: Option<u64>) -> Result<(), Problem> {
+    match period_ms {
+        None | Some(..=MAX_PERIOD_MS) => Ok(()),
+        Some(_) => Err(Problem::invalid("invalid duration: expected at most 3650 days")),
+    }
+}
+
+impl Service {
+    pub(crate) fn details(&self, database: api::Database) -> DatabaseDetails {
+        let lifecycle = self.parts.volumes.lifecycle(VolumeId(database.volume));
+        DatabaseDetails {
+            lifecycle: api::Lifecycle {
+                operation: self.operation_of(&database.name, &lifecycle),
+                is_protected: lifecycle.is_protected,
+                expires_at_ms: lifecycle.expires_at_ms,
+                former_state: lifecycle.former_state,
+            },
+            database,
+        }
+    }
+
+    pub(crate) async fn change_lifecycle(
+        &self,
+        name: &DatabaseName,
+        change: LifecycleChange,
+    ) -> Result<api::Database, Problem> {
+        check_period(change.expires_after_ms)?;
+        self.in_turn(name, move |service, name| async move {
+            let database = service.find(&name).await?;
+            let (record, present) = (database.record(), service.parts.volumes.lifecycle(database.volume));
+            require_complete(&record)?;
+            if present.former_state.is_none() {
+                service.require_serving(&record)?;
+            }
+            let is_protected = change.is_protected.unwrap_or(present.is_protected);
+            let expires_at_ms = match change.expires_after_ms {
+                None => present.expires_at_ms,
+                Some(0) => None,
+                Some(_) if record.binding.owner.is_some() => {
+                    return Err(Problem::conflict(format!(
+                        "database {name} belongs to a resource, and so cannot expire"
+                    )));
+                }
+                Some(after_ms) => Some(now_ms() + after_ms),
+            };
+            if is_protected && expires_at_ms.is_some() {
+                return Err(Problem::conflict(format!(
+                    "database {name} cannot both be protected and expire: add --expires never or --protected=false"
+                )));
+            }
+            let apply = |_: &mut Record, lifecycle: &mut Lifecycle| {
+                (lifecycle.is_protected, lifecycle.expires_at_ms) = (is_protected, expires_at_ms);
+            };
+            service.update_all(&database, apply).await?;
+            service.show(&name).await
+        })
+        .await
+    }
+
+    /// Checks that a database is not protected, and that no operation needs it.
+    #[doc(hidden)]
+    pub fn require_deletable(&self, record: &Record) -> Result<(), Problem> {
+        self.require_unprotected(record)?;
+        self.refuse_during_operation(&record.name)?;
+        for (other, pending) in self.parts.volumes.pending() {
+            if let Some(replacement) = pending.replacement()
+                && (replacement.source == record.volume || replacement.next_name == record.name)
+            {
+                return self.refuse_during_operation(&other.name);
+            }
+        }
+        Ok(())
+    }
+
+    #[doc(hidden)]
+    pub fn is_protected(&self, record: &Record) -> bool {
+        self.parts.volumes.lifecycle(record.volume).is_protected
+    }
+
+    pub(super) fn require_unprotected(&self, record: &Record) -> Result<(), Problem> {
+        match self.is_protected(record) {
+            true => Err(Problem::conflict(format!(
+                "database {0} is protected: first run `quorumctl database set {0} --protected=false`",
+                record.name
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks that the record's volume is, and stays, the one that serves under its name.
+    pub(super) fn require_serving(&self, record: &Record) -> Result<(), Problem> {
+        let (lifecycle, name) = (self.parts.volumes.lifecycle(record.volume), &record.name);
+        match &lifecycle.former_state {
+            Some(former) => Err(Problem::conflict(format!(
+                "database {name} is a former state of {0}, and does not run again: branch it, or use `quorumctl database restore {0} --from {name}`",
+                former.of
+            ))),
+            None if lifecycle.withholds_servers() => Err(Problem::unavailable(format!(
+                "database {name} is changing its volume or its name"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The records must have come from the nodes. Names with a running request wait for the next time.
+    pub(super) fn delete_expired(&self) {
+        for database in self.all() {
+            if self.has_expired(&database)
+                && let Some(turn) = self.try_turn(&database.record().name)
+            {
+                let service = self.clone();
+                tokio::spawn(async move {
+                    let _turn = turn;
+                    // Only a save shows that the local copy of the record is the newest.
+                    if service.update(&database, |_| {}).await.is_ok()
+                        && service.has_expired(&database)
+                        && let Err(problem) = service.delete_in_turn(&database).await
+                    {
+                        tracing::warn!(database = %database.record().name, %problem, "cannot delete the expired database");
+                    }
+                });
+            }
+        }
+    }
+
+    fn has_expired(&self, database: &Arc<Database>) -> bool {
+        let expires_at_ms = self.parts.volumes.lifecycle(database.volume).expires_at_ms;
+        expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms()) && {
+            let record = database.record();
+            record.stage != Stage::Deleting
+                && self
+                    .get(&record.name)
+                    .is_some_and(|named| Arc::ptr_eq(&named, database))
+                && self.require_deletable(&record).is_ok()
+        }
+    }
+}
