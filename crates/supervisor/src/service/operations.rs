@@ -218,9 +218,9 @@ impl Service {
         action: &Action,
     ) -> Result<Option<Operation>, Problem> {
         match id.and_then(|id| self.known_operation(id)) {
-            Some(known) if known.database == *name && known.action.noun() == action.noun() => Ok(Some(known)),
+            Some(known) if known.database == *name && known.action == *action => Ok(Some(known)),
             Some(known) => Err(Problem::conflict(format!(
-                "{} is the ID of a {} of database {}",
+                "{} is the ID of another {} of database {}: choose a new ID",
                 known.id,
                 known.action.noun(),
                 known.database
