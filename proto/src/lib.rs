@@ -25,3 +25,12 @@ pub const CERTIFICATE_EXPIRY_HEADER: &str = "certificate-expires-at";
 /// The header of a `FollowLog` call that asks for the log in the archive of a follower's source.
 #[doc(hidden)]
 pub const SOURCE_ARCHIVE_HEADER: &str = "from-source-archive";
+
+/// The headers of `Status` that concern the archive. `segment.proto` describes them.
+#[doc(hidden)]
+pub mod archive_headers {
+    pub const NOW: &str = "archive-now";
+    pub const HAS_VALUES: &str = "archive-has-values";
+    pub const URL: &str = "archive-url-bin";
+    pub const NODE_CREATED_AT: &str = "node-created-at";
+}

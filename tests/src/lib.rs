@@ -30,6 +30,7 @@ pub mod scratch;
 pub mod service;
 pub mod sql;
 pub mod status;
+pub mod stock;
 pub mod takeover;
 pub mod volume;
 pub mod wal_files;

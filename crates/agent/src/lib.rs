@@ -10,12 +10,15 @@
 //! * `lifecycle`: the start, its retries, and the stop
 //! * `directory`: the data directory and its configuration
 //! * `server`: the running server
+//! * `jobs`: imports, exports, upgrades and checks, which run PostgreSQL's programs
 //! * [`cache`]: the home of a compute that has ended
 //! * [`log`], [`process`]: the database's log, and processes in `/proc`
 
 pub mod cache;
 mod directory;
 mod handover;
+#[doc(hidden)]
+pub mod jobs;
 mod lifecycle;
 pub mod log;
 pub mod messages;
@@ -27,4 +30,6 @@ mod serve;
 mod server;
 mod status;
 
+#[doc(hidden)]
+pub use directory::fetch_wal;
 pub use serve::serve;

@@ -24,6 +24,7 @@ pub async fn run(status: &Status, role: StartAs, mut jobs: mpsc::Receiver<Job>) 
         failure = compute.run(&mut monitor, &mut jobs) => Some(failure),
     };
     drop(jobs);
+    status.job.abort();
     match &failure {
         Some(failure) => status.log.note(failure),
         None => compute.stop().await,

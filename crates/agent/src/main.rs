@@ -14,6 +14,11 @@ struct CommandLine {
     action: Action,
     /// The compute's directory
     home: PathBuf,
+    /// For fetch-wal: the name of the file
+    #[arg(required_if_eq("action", "fetch-wal"), requires = "path")]
+    name: Option<String>,
+    /// For fetch-wal: the path to write it to
+    path: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -28,11 +33,19 @@ enum Action {
     Inspect,
     /// Delete the data directory and its shared memory
     Discard,
+    /// Copy a WAL file from the nodes, as the server's restore_command
+    FetchWal,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let CommandLine { action, home } = CommandLine::parse();
+    let CommandLine {
+        action,
+        home,
+        name,
+        path,
+    } = CommandLine::parse();
+    let path = path.map(std::path::absolute).transpose()?;
     ensure!(
         !rustix::process::geteuid().is_root(),
         "quorum-agent does not run as root"
@@ -53,6 +66,15 @@ async fn main() -> Result<()> {
             std::io::stdout(),
             &agent::cache::inspect(),
         )?),
-        Action::Discard => agent::cache::discard(),
+        Action::Discard => {
+            agent::jobs::discard().await?;
+            agent::cache::discard()
+        }
+        Action::FetchWal => {
+            if !agent::fetch_wal(&name.unwrap_or_default(), &path.unwrap_or_default()).await? {
+                std::process::exit(1);
+            }
+            Ok(())
+        }
     }
 }

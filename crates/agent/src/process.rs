@@ -99,21 +99,25 @@ pub fn signal(pid: u32, signal: Signal) {
     }
 }
 
-/// Ends the processes of PostgreSQL that work in this home. The ID in `postmaster.pid` is not used: it may have been reused, and
+/// Ends the servers and the programs of jobs that work in this home. The ID in `postmaster.pid` is not used: it may have been reused, and
 /// backends may outlive their postmaster.
 ///
 /// # Errors
 /// A process does not end.
 pub async fn kill_server() -> Result<()> {
     let (home, began) = (std::env::current_dir()?, Instant::now());
+    let job = home.join(crate::jobs::DIRECTORY);
     let places = [
         home.join(crate::directory::PGDATA),
         home.join(format!("{} (deleted)", crate::directory::PGDATA)),
         home,
     ];
+    let is_server =
+        |pid: u32| Process::read(pid).is_some_and(|process| ["postgres", "initdb"].contains(&&*process.name));
     let is_ours = |pid: &u32| {
-        fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|directory| places.contains(&directory))
-            && Process::read(*pid).is_some_and(|process| ["postgres", "initdb"].contains(&&*process.name))
+        fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|directory| {
+            directory.starts_with(&job) || (places.contains(&directory) && is_server(*pid))
+        })
     };
     loop {
         let left = Vec::from_iter(all().filter(is_ours));

@@ -23,6 +23,7 @@ pub const ALTER_TIMEOUT: Duration = Duration::from_secs(90);
 pub struct Placement {
     /// The directory with `postgres` and `initdb`.
     pub bin_directory: PathBuf,
+    /// Not used.
     pub quorumctl: PathBuf,
     /// The name of the account that the agent runs as.
     pub account: String,

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Problem;
+use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::jobs::messages::JobRequest;
 use crate::messages::{Order, Phase};
 use crate::protocol::{Reply, Request};
 use crate::server::{Job, Task};
@@ -20,6 +22,14 @@ const MAX_QUEUED_JOBS: usize = 16;
 pub struct Handler {
     pub status: Arc<Status>,
     jobs: mpsc::Sender<Job>,
+}
+
+/// Requests for jobs came after the release of [`Request`], and have a reply of their own.
+#[derive(Deserialize)]
+#[serde(untagged)]
+pub enum Incoming<R> {
+    Job(JobRequest),
+    Other(R),
 }
 
 impl Handler {

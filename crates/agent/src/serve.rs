@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use crate::lifecycle;
 use crate::messages::StartAs;
 use crate::protocol::{Reply, Request, receive, send};
-use crate::requests::{Handler, REQUEST_TIMEOUT};
+use crate::requests::{Handler, Incoming, REQUEST_TIMEOUT};
 use crate::status::Status;
 
 /// How long to wait for the first request.
@@ -60,6 +60,10 @@ async fn accept(listener: UnixListener, handler: Handler) {
 }
 
 async fn exchange(mut stream: UnixStream, handler: Handler) -> std::io::Result<()> {
-    let reply = handler.reply(receive(&mut stream).await?).await;
-    send(&mut stream, &reply).await
+    match receive(&mut stream).await? {
+        Incoming::Job(request) => {
+            send(&mut stream, &crate::jobs::reply(&handler.status, request).await).await
+        }
+        Incoming::Other(request) => send(&mut stream, &handler.reply(request).await).await,
+    }
 }

@@ -19,6 +19,7 @@ pub struct Status {
     pub spec: watch::Sender<Spec>,
     pub log: Log,
     pub stop_ordered: Notify,
+    pub job: crate::jobs::Runner,
     report: Mutex<Report>,
     /// The time by which the server should have answered.
     deadline: Mutex<Instant>,
@@ -35,6 +36,7 @@ impl Status {
             placement,
             spec: watch::Sender::new(spec),
             stop_ordered: Notify::new(),
+            job: Default::default(),
             deadline: Mutex::new(Instant::now() + SLOW_START),
         }
     }

@@ -123,9 +123,26 @@ impl Client {
             .await
     }
 
+    /// Sends bytes, and returns bytes.
+    #[doc(hidden)]
+    pub async fn transfer(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Vec<u8>, ClientError> {
+        let request = self.http.request(method, format!("{}{path}", self.url));
+        self.exchange_with(request.body(body), |body| Some(body.to_vec()))
+            .await
+    }
+
     async fn exchange<T: DeserializeOwned>(
         &self,
         request: reqwest::RequestBuilder,
+    ) -> Result<T, ClientError> {
+        let parse = |body: &[u8]| serde_json::from_slice(if body.is_empty() { b"null" } else { body }).ok();
+        self.exchange_with(request, parse).await
+    }
+
+    async fn exchange_with<T>(
+        &self,
+        request: reqwest::RequestBuilder,
+        parse: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T, ClientError> {
         let no_answer = |reason: String| ClientError::NoAnswer {
             url: self.url.clone(),
@@ -141,12 +158,12 @@ impl Client {
             .bytes()
             .await
             .map_err(|error| no_answer(root_cause(&error)))?;
-        let unexpected = |_| no_answer(format!("unexpected content with status {status}"));
+        let unexpected = || no_answer(format!("unexpected content with status {status}"));
         if status.is_success() {
-            serde_json::from_slice(if body.is_empty() { b"null" } else { &body }).map_err(unexpected)
+            parse(&body).ok_or_else(unexpected)
         } else {
             Err(ClientError::Refused(
-                serde_json::from_slice(&body).map_err(unexpected)?,
+                serde_json::from_slice(&body).map_err(|_| unexpected())?,
             ))
         }
     }

@@ -2,10 +2,12 @@
 //!
 //! Messages that hold a secret have no `Debug`, so that they reach no log.
 
+mod action;
 mod client;
 mod database;
 mod layout;
 mod lifecycle;
+mod locale;
 mod name;
 mod operation;
 mod policy;
@@ -14,15 +16,23 @@ mod regions;
 mod requests;
 mod routes;
 mod storage;
+mod uri;
 
+#[doc(hidden)]
+pub use action::{
+    Action, Cutover, Export, Follow, Import, Nothing, Password, Promote, Rejoin, Rename, Reset, Restore,
+    Undelete, Upgrade,
+};
 pub use client::{Client, ClientError, parse_url};
 pub use database::{AwakeReason, Compute, ComputeState, Database, Logs, Origin, Sample, State, Usage};
 pub use layout::{Layout, ShareCopies};
 #[doc(hidden)]
-pub use lifecycle::{DatabaseDetails, FormerState, Lifecycle, LifecycleChange};
+pub use lifecycle::{ArchivedDatabase, DatabaseDetails, FormerState, Lifecycle, LifecycleChange};
+#[doc(hidden)]
+pub use locale::{CreateRequest, Locale};
 pub use name::{DatabaseName, READER_SUFFIX};
 #[doc(hidden)]
-pub use operation::{Action, Operation, OperationState, Plan, Rename, Reset, Restore, StartOperation};
+pub use operation::{Awaited, Dump, Operation, OperationState, Plan, StartOperation};
 pub use policy::{Activity, Bounds, Policy, PolicyChange, parse_network};
 pub use problem::{Problem, ProblemKind};
 pub use regions::{Follower, LossBound, Regions, Relay, RelayState, Role, Source};
@@ -30,3 +40,5 @@ pub use requests::{Access, Adopt, Branch, Change, Create, Failover};
 pub use reqwest::Method;
 pub use routes::{KeyPair, NodeCredentials, Route, Routes, Woken};
 pub use storage::{CopyState, Diagnosis, Finding, FindingStatus, SegmentCopy, Storage};
+#[doc(hidden)]
+pub use uri::split_password;

@@ -4,56 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use crate::{DatabaseName, Problem};
-
-/// The work of an operation.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Action {
-    /// Replaces the data by that of an earlier time, or of another database.
-    Restore(Restore),
-    /// Replaces a branch's data by the present data of its original.
-    Reset(Reset),
-    /// Changes the name, and with it the URI. The password stays.
-    Rename(Rename),
-}
-
-impl Action {
-    pub fn noun(&self) -> &'static str {
-        match self {
-            Action::Restore(_) => "restore",
-            Action::Reset(_) => "reset",
-            Action::Rename(_) => "rename",
-        }
-    }
-}
-
-/// The data that a restore brings back. It needs `time`, `from`, or both.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Restore {
-    /// Leave out the transactions that ended after this time, such as `2026-03-01T14:30:00Z`.
-    pub time: Option<String>,
-    /// The database whose data to take. The default is the same one.
-    pub from: Option<DatabaseName>,
-    /// How long to keep the former state. The default is seven days.
-    #[schema(maximum = 315360000000_u64)]
-    pub keep_ms: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Reset {
-    /// How long to keep the former state. The default is seven days.
-    #[schema(maximum = 315360000000_u64)]
-    pub keep_ms: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Rename {
-    pub to: DatabaseName,
-}
+use crate::{Action, DatabaseName, Problem};
 
 /// The effects that an operation would have.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
@@ -62,6 +13,8 @@ pub struct Plan {
     pub action: Action,
     /// Sentences for the person who decides.
     pub effects: Vec<String>,
+    /// Whether it replaces data or may lose some, so that a person should confirm it.
+    pub needs_confirmation: bool,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
@@ -77,10 +30,32 @@ pub struct StartOperation {
 pub enum OperationState {
     Running,
     Succeeded,
-    /// The database is as it was before.
+    /// The database's data is as it was before.
     Failed,
-    /// The database is as it was before.
+    /// The database's data is as it was before.
     Canceled,
+}
+
+/// The request that a running operation needs to go on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Awaited {
+    Upload,
+    Download,
+    Cutover,
+}
+
+/// The dump that an export has made.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Dump {
+    /// It changes if the dump has to be made again.
+    pub id: Uuid,
+    pub bytes: u64,
+}
+
+impl Dump {
+    /// The most bytes in one request of an upload or a download.
+    pub const PART_BYTES: usize = 1 << 20;
 }
 
 /// A change that continues if the supervisor restarts. A database has one at a time, and remembers its last one.
@@ -96,7 +71,12 @@ pub struct Operation {
     pub ended_at_ms: Option<u64>,
     /// The current step of a running operation.
     pub progress: Option<String>,
-    /// The reason for the state `failed`.
+    pub awaits: Option<Awaited>,
+    pub dump: Option<Dump>,
+    /// Findings and results, as sentences.
+    #[serde(default)]
+    pub notes: Vec<String>,
+    /// The reason for the state `failed`, or for which the last cutover was refused.
     pub problem: Option<Problem>,
     /// The database that keeps the replaced data.
     pub former_state: Option<DatabaseName>,

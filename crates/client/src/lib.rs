@@ -49,6 +49,7 @@ mod keep_readable;
 mod locate;
 mod log_end;
 mod name_lock;
+mod node_archives;
 mod node_watch;
 mod observe;
 mod pages;
@@ -103,6 +104,8 @@ pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
 pub use log_end::{LogEnd, observe_log_end};
 pub use name_lock::{NameLockError, with_name_lock};
+#[doc(hidden)]
+pub use node_archives::{NodeArchive, archive_now, node_archives};
 pub use node_watch::{NodeWatch, further_addresses};
 pub use observe::{ObserveError, observe_volume};
 pub use pages::{

@@ -15,6 +15,12 @@ pub trait Caller {
     /// Returns the nodes, and the credentials for this volume.
     fn config(&self, volume: Option<VolumeId>) -> Result<ClientConfig>;
 
+    /// Returns the same program, for the nodes of another region.
+    fn elsewhere(&self, nodes: &[String]) -> Box<dyn Caller + '_>;
+
+    /// Names the program in the epochs that it takes.
+    fn program(&self) -> &'static str;
+
     /// Returns the directory in which operations note what a repetition needs. It need not exist.
     fn notes(&self) -> Result<PathBuf>;
 

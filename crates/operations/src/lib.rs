@@ -12,10 +12,14 @@ mod context;
 #[doc(hidden)]
 pub mod doctor;
 #[doc(hidden)]
+pub mod export;
+#[doc(hidden)]
 pub mod failover;
 mod failure;
 #[doc(hidden)]
 pub mod followed;
+#[doc(hidden)]
+pub mod follower;
 #[doc(hidden)]
 pub mod heal;
 #[doc(hidden)]
@@ -32,7 +36,11 @@ pub mod survey;
 #[doc(hidden)]
 pub mod text;
 #[doc(hidden)]
+pub mod upgrade;
+#[doc(hidden)]
 pub mod volume_tokens;
+#[doc(hidden)]
+pub mod wal_file;
 
 #[doc(hidden)]
 pub use context::{Caller, Context};

@@ -64,6 +64,7 @@ impl PastCopy {
                 new_token: self.token.clone(),
                 shares: None,
                 without_archive: false,
+                is_temporary: false,
             },
             archive: self.archive.open(context).await?,
             name: Some(self.name.clone()),

@@ -46,7 +46,7 @@ pub async fn run(
 }
 
 /// Whether a tool has left the volume with members that have no pages yet.
-fn is_unfinished(located: &LocatedVolume) -> bool {
+pub fn is_unfinished(located: &LocatedVolume) -> bool {
     let statuses = || located.members().map(|(_, status)| status);
     let owner = statuses()
         .max_by_key(|status| status.promised)

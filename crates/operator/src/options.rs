@@ -98,6 +98,9 @@ pub struct Options {
     /// The file with the key of an encrypted archive
     #[arg(long, env = "QUORUM_OPERATOR_ARCHIVE_KEY", value_name = "FILE")]
     pub archive_key: Option<PathBuf>,
+    /// The storage nodes of another region, for followers; repeat the flag, or separate regions by ';'
+    #[arg(long, env = "QUORUM_OPERATOR_REGION", value_name = "NAME=HOST:PORT,…", value_delimiter = ';', value_parser = supervisor::parse_region)]
+    pub region: Vec<(String, Vec<String>)>,
     #[command(flatten)]
     pub cluster: cluster::Options,
     #[command(flatten)]

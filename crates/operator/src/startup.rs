@@ -36,6 +36,7 @@ pub fn run(options: Options) -> Result<()> {
     supervisor::prepare_process();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)
+        .thread_stack_size(supervisor::STACK_BYTES)
         .enable_all()
         .build()?;
     let outcome = runtime.block_on(run_under_lease(options));
@@ -110,6 +111,7 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
         tls: Some(cluster.api_certificate()),
     };
     let volumes = Volumes::new(Arc::clone(&keys), volume_options(&options))?;
+    volumes.name_regions(options.region.clone());
     let pods = Pods::adopt(
         client.clone(),
         namespace,

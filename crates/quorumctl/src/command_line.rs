@@ -130,7 +130,7 @@ fn run(cli: &Cli) -> Result<bool> {
     )
     .context("--tls-ca, --tls-cert and --tls-key must be given together")?;
     let mut context = Invocation {
-        nodes: cli.nodes.as_deref(),
+        nodes: cli.nodes.as_deref().map(Into::into),
         volume: None,
         tls,
         token: absolute(&cli.token)?,

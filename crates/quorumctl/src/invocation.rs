@@ -1,5 +1,6 @@
 //! What every command gets from the command line, the environment and the user's own file.
 
+use std::borrow::Cow;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
@@ -15,7 +16,7 @@ use crate::output::warn_of_expiries;
 /// The options that all commands share.
 #[derive(Clone)]
 pub struct Invocation<'a> {
-    pub nodes: Option<&'a str>,
+    pub nodes: Option<Cow<'a, str>>,
     pub volume: Option<VolumeId>,
     pub tls: Option<TlsFiles>,
     pub token: Option<PathBuf>,
@@ -28,7 +29,7 @@ impl Invocation<'_> {
     }
 
     fn parsed(&self) -> Result<ClientConfig> {
-        let Some(nodes) = self.nodes else {
+        let Some(nodes) = &self.nodes else {
             bail!(
                 "no storage nodes given: set their addresses with --nodes or in the environment variable PG_QUORUM_NODES"
             );
@@ -98,6 +99,17 @@ impl Caller for Invocation<'_> {
             ..self.clone()
         }
         .config()
+    }
+
+    fn elsewhere(&self, nodes: &[String]) -> Box<dyn Caller + '_> {
+        Box::new(Invocation {
+            nodes: Some(nodes.join(",").into()),
+            ..self.clone()
+        })
+    }
+
+    fn program(&self) -> &'static str {
+        "quorumctl follower"
     }
 
     fn notes(&self) -> Result<PathBuf> {

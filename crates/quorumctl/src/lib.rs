@@ -5,11 +5,9 @@
 
 mod command_line;
 mod commands;
-mod export;
 mod invocation;
 mod known_nodes;
 mod output;
-mod upgrade;
 
 pub use command_line::main;
 pub use operations::{authority, regions};

@@ -7,9 +7,9 @@ import globals from "globals";
 import typescript from "typescript-eslint";
 
 export default defineConfig(
-  { ignores: ["**/dist", "**/target"] },
+  { ignores: ["**/dist", "**/target", "**/src/api/messages.ts"] },
   js.configs.recommended,
-  { rules: { eqeqeq: "error", "prefer-const": "error" } },
+  { rules: { eqeqeq: ["error", "always", { null: "ignore" }], "prefer-const": "error" } },
   { files: ["**/*.{js,cjs,mjs}"], languageOptions: { globals: globals.node } },
   {
     files: ["**/*.{ts,tsx}"],

@@ -62,6 +62,9 @@ pub struct Flags {
     /// The directory with ca.pem, compute.pem, compute.key and volume-UUID.token for the nodes of followers' sources [default: they trust --authority]
     #[arg(long, env = "QUORUM_SUPERVISOR_SOURCE_CREDENTIALS", value_name = "DIR")]
     pub source_credentials: Option<PathBuf>,
+    /// The storage nodes of another region, for followers; repeat the flag, or separate regions by ';'
+    #[arg(long, env = "QUORUM_SUPERVISOR_REGION", value_name = "NAME=HOST:PORT,…", value_delimiter = ';', value_parser = parse_region)]
+    pub region: Vec<(String, Vec<String>)>,
     /// The address of API and console; any but a loopback address requires --tls-cert
     #[arg(
         long,
@@ -173,6 +176,18 @@ pub struct Flags {
     pub archive_key: Option<PathBuf>,
 }
 
+/// The stack of a thread that runs the service. Without optimization, an operation needs more than the default of 2 MB.
+#[doc(hidden)]
+pub const STACK_BYTES: usize = 16 << 20;
+
+/// Parses the value of `--region`.
+#[doc(hidden)]
+pub fn parse_region(text: &str) -> Result<(String, Vec<String>)> {
+    let parts = text.split_once('=').filter(|(name, _)| !name.trim().is_empty());
+    let (name, nodes) = parts.ok_or_else(|| anyhow::anyhow!("expected NAME=HOST:PORT,…"))?;
+    Ok((name.trim().to_owned(), client::ClientConfig::parse(nodes)?.nodes))
+}
+
 fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     text.split_once('-')
         .and_then(|(first, last)| Some(first.trim().parse().ok()?..=last.trim().parse().ok()?))
@@ -244,7 +259,10 @@ pub fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<()> {
-    let runtime = tokio::runtime::Runtime::new()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .thread_stack_size(STACK_BYTES)
+        .enable_all()
+        .build()?;
     match cli.command {
         Some(Command::StopComputes) => runtime.block_on(startup::stop_computes(&cli.flags.data_dir)),
         None => runtime.block_on(startup::run(cli.flags)),

@@ -1,7 +1,9 @@
 //! The interface between the supervisor's decisions and the place where computes run.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
+use agent::jobs::messages::{JobReply, JobRequest};
 use agent::messages::{Alteration, Order, Report, Spec, StartAs};
 use api::Problem;
 use async_trait::async_trait;
@@ -61,6 +63,18 @@ pub trait Driver: Send + Sync {
         slot: Slot,
         alteration: Alteration,
     ) -> Result<Vec<String>, Problem>;
+
+    /// Sends a request for a job to a compute's agent.
+    #[doc(hidden)]
+    async fn job(&self, _volume: VolumeId, _slot: Slot, _request: JobRequest) -> JobReply {
+        Err(Problem::conflict("these computes run no jobs"))
+    }
+
+    /// Returns the directory in which a compute finds the programs of a version.
+    #[doc(hidden)]
+    fn bin_directory(&self, major: PgMajor) -> PathBuf {
+        format!("/usr/lib/postgresql/{major}/bin").into()
+    }
 
     /// Returns the last lines of the log of all computes, also of those that have ended.
     ///

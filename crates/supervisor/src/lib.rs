@@ -21,4 +21,6 @@ pub mod service;
 mod startup;
 pub mod volumes;
 
-pub use command_line::{GrowAfter, main, parse_lifetime, parse_share_size, prepare_process};
+pub use command_line::{
+    GrowAfter, STACK_BYTES, main, parse_lifetime, parse_region, parse_share_size, prepare_process,
+};

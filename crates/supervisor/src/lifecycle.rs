@@ -1,9 +1,16 @@
 //! The parts of a database's record that outlast a volume, and its unfinished operation. They are saved together with the
-//! [`Record`](crate::record::Record), whose fields are released. A new field needs a default.
+//! [`Record`], whose fields are released. A new field needs a default.
 
-use api::{DatabaseName, FormerState, Operation};
+use std::collections::BTreeMap;
+
+use api::{Cutover, DatabaseName, FormerState, Locale, Operation};
 use serde::{Deserialize, Serialize};
-use types::VolumeId;
+use types::{PgMajor, SourceVolume, VolumeId};
+
+use crate::record::Record;
+
+/// How much of a database's name to keep in those of its helpers and its former state.
+const STEM_BYTES: usize = 24;
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -12,24 +19,63 @@ pub struct Lifecycle {
     pub expires_at_ms: Option<u64>,
     /// Whether the URI names the role `app` although its password is unknown, as after a loss of the keys.
     pub has_app_role: bool,
+    /// The agent reads this for `initdb`.
+    pub locale: Locale,
+    /// Whether it has had a follower or a source when it was last looked at. The archive keeps no roles.
+    pub has_other_regions: bool,
+    /// Whether the volume is empty, and only keeps the name and the operation that brings the data.
+    pub is_placeholder: bool,
+    pub helper: Option<Helper>,
     pub predecessor: Option<Predecessor>,
     pub former_state: Option<FormerState>,
     pub pending: Option<Pending>,
     pub last_operation: Option<Operation>,
+    /// For each field of a resource that asks for an operation, the last value that was acted on.
+    pub requests: BTreeMap<String, String>,
 }
 
 impl Lifecycle {
     /// Whether no server may run on this volume, whatever its stage.
     pub fn withholds_servers(&self) -> bool {
-        self.former_state.is_some() || self.pending.as_ref().is_some_and(Pending::is_committed)
+        self.is_placeholder
+            || self.former_state.is_some()
+            || self.pending.as_ref().is_some_and(Pending::withholds_servers)
     }
+}
 
-    /// Returns the running replacement, if it can still either succeed or fail.
-    pub fn undecided_replacement(&mut self) -> Option<&mut Replacement> {
-        match &mut self.pending.as_mut()?.work {
-            Work::Replace(it) if it.successor.is_none() && it.outcome.is_none() => Some(it),
-            _ => None,
-        }
+/// Marks a database that belongs to another one's operation. It stays in the stage `Creating`, and so has no clients.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Helper {
+    Idle,
+    /// Its writer runs a job, and must not stop when the supervisor restarts.
+    Working,
+}
+
+/// The names that an operation derives from its database's name and volume.
+#[derive(Clone, Copy)]
+pub enum Relative {
+    /// The volume that is to replace it.
+    Next,
+    /// The temporary volume of an export, a drill or an upgrade.
+    Work,
+    Former,
+}
+
+impl Relative {
+    pub const HELPERS: [Relative; 2] = [Relative::Work, Relative::Next];
+
+    pub fn of(self, record: &Record) -> DatabaseName {
+        let (name, volume) = (record.name.as_str(), record.volume.0.as_fields().0);
+        let word = match self {
+            Relative::Next => "next",
+            Relative::Work => "work",
+            Relative::Former => "former",
+        };
+        let derived = format!("{}-{word}-{volume:08x}", &name[..name.len().min(STEM_BYTES)]);
+        derived
+            .parse()
+            .expect("it is short enough, and has the letters of a name")
     }
 }
 
@@ -46,21 +92,54 @@ pub struct Predecessor {
 pub struct Pending {
     pub operation: Operation,
     pub work: Work,
+    /// The password of another server, encrypted with the supervisor's secret.
+    #[serde(default)]
+    pub sealed_password: Option<String>,
+    /// The result, once it is certain that the database keeps its volume. Only the helpers are left to remove.
+    #[serde(default)]
+    pub outcome: Option<Box<Operation>>,
 }
 
 impl Pending {
     /// Whether the operation can only go forward.
     pub fn is_committed(&self) -> bool {
-        match &self.work {
-            Work::Replace(replacement) => replacement.successor.is_some(),
-            Work::Rename { .. } => true,
-        }
+        matches!(self.work, Work::Rename { .. })
+            || self.replacement().is_some_and(|it| it.successor.is_some())
+    }
+
+    fn withholds_servers(&self) -> bool {
+        let is_upgrading = matches!(
+            self.content(),
+            Some(Content::Upgrade {
+                step: UpgradeStep::Stopped,
+                ..
+            })
+        );
+        self.is_committed() || (is_upgrading && self.outcome.is_none())
     }
 
     pub fn replacement(&self) -> Option<&Replacement> {
         match &self.work {
             Work::Replace(replacement) => Some(replacement),
-            Work::Rename { .. } => None,
+            _ => None,
+        }
+    }
+
+    pub fn content(&self) -> Option<&Content> {
+        self.replacement().map(|replacement| &replacement.content)
+    }
+
+    pub fn replacement_mut(&mut self) -> Option<&mut Replacement> {
+        match &mut self.work {
+            Work::Replace(replacement) => Some(replacement),
+            _ => None,
+        }
+    }
+
+    pub fn import_mut(&mut self) -> Option<&mut ImportStep> {
+        match &mut self.replacement_mut()?.content {
+            Content::Import { step, .. } => Some(step),
+            _ => None,
         }
     }
 }
@@ -69,21 +148,56 @@ impl Pending {
 #[serde(rename_all = "snake_case")]
 pub enum Work {
     Replace(Replacement),
-    Rename { to: DatabaseName },
+    Rename {
+        to: DatabaseName,
+    },
+    Export,
+    Drill,
+    Rebuild,
+    /// A switchover or a promotion. Once it has begun, the database may have no primary until it ends.
+    Promote {
+        has_begun: bool,
+    },
 }
 
 /// Gives a database a new volume.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Replacement {
-    /// The volume to copy, and the absolute time of the copy.
-    pub source: VolumeId,
-    pub time: Option<String>,
-    /// The name of the new volume while it is prepared, and of the old one afterwards.
-    pub next_name: DatabaseName,
-    pub former_name: DatabaseName,
+    pub content: Content,
     pub keep_ms: u64,
-    /// The new volume, once its writer has worked.
+    /// The volume with the earlier data, if that is not the replaced one.
+    pub predecessor: Option<VolumeId>,
+    /// The new volume, once it is complete.
     pub successor: Option<VolumeId>,
-    /// The result, once it has failed or is canceled. It then gets no successor.
-    pub outcome: Option<Box<Operation>>,
+}
+
+/// The data of a new volume. Times are absolute.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Content {
+    Copy { source: VolumeId, time: Option<String> },
+    Archived { volume: VolumeId, time: Option<String> },
+    Import { postgres: PgMajor, step: ImportStep },
+    Upgrade { to: PgMajor, step: UpgradeStep },
+    Follower(SourceVolume),
+    Rejoined(SourceVolume),
+}
+
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ImportStep {
+    Preparing,
+    Copying,
+    Following,
+    CuttingOver(Cutover),
+    Copied,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UpgradeStep {
+    Rehearsing,
+    Rehearsed,
+    /// No server runs on the old volume, unless the upgrade fails.
+    Stopped,
 }

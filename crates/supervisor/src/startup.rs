@@ -123,7 +123,7 @@ fn assemble(flags: Flags) -> Result<Parts> {
     let processes = processes::Options {
         data_dir: data_dir.clone(),
         agent: sibling("quorum-agent")?,
-        quorumctl: sibling("quorumctl")?,
+        quorumctl: PathBuf::new(),
         user: flags.compute_user,
         host: flags.compute_host.clone(),
         ports: flags.compute_ports,
@@ -139,8 +139,10 @@ fn assemble(flags: Flags) -> Result<Parts> {
     };
     let usage_dir = data_dir.join("usage");
     fs::create_dir_all(&usage_dir).with_context(|| format!("cannot create {}", usage_dir.display()))?;
+    let volumes = Volumes::new(Arc::clone(&keys), volumes)?;
+    volumes.name_regions(flags.region);
     Ok(Parts {
-        volumes: Volumes::new(Arc::clone(&keys), volumes)?,
+        volumes,
         driver: Arc::new(Processes::new(processes)?),
         keys,
         usage_dir,

@@ -88,6 +88,9 @@ archive:
   # For the service accounts of nodes and operator, to use a workload identity instead of `secret`.
   serviceAccountAnnotations: {}
 
+# The storage nodes of other regions, for followers, such as {east: ["node-1.east.example:7100", …]}.
+regions: {}
+
 monitoring:
   # Creates PodMonitors and a PrometheusRule, which need the Prometheus Operator.
   enabled: false

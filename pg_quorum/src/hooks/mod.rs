@@ -6,6 +6,7 @@
 
 mod activity;
 mod admission;
+mod agent_role;
 mod answers;
 mod backpressure;
 mod databases;

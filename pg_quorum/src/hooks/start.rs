@@ -40,6 +40,7 @@ pub fn init() {
     settings::define();
     activity::define_settings();
     outbound::define_setting();
+    super::agent_role::define_setting();
     crate::link::lookups::configure();
     let later_libraries = configuration::inherit();
     settings::warn_of_unknown();

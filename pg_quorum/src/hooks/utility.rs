@@ -6,6 +6,7 @@
 //! - CHECKPOINT waits for the free space maps that it has written ([`crate::local::free_space`]).
 //! - Commands on subscriptions first detach those that a clone has inherited ([`super::subscriptions`]).
 //! - ALTER SYSTEM cannot change the settings that the extension holds, and saves the others in the volume.
+//! - Commands on roles must leave the agent's intact ([`super::agent_role`]).
 //! - `pg_backup_start` is refused, and on a replica `pg_promote`.
 
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
@@ -19,7 +20,7 @@ use pgrx::pg_sys::{self, NodeTag, Oid};
 use types::VolumeId;
 
 use super::databases::{self, Move};
-use super::{admission, outbound, promotion, subscriptions, xact};
+use super::{admission, agent_role, outbound, promotion, subscriptions, xact};
 use crate::local::free_space;
 use crate::local::presence_file::table;
 use crate::pg::session::nodes::{list_cells, text};
@@ -49,6 +50,7 @@ enum Afterwards {
     /// Marks the tablespace in this location, which is a C string of the statement.
     MarkTablespace(*const c_char),
     AwaitFreeSpace,
+    CheckAgentRole,
     /// Saves the parameter of this name, which is a C string of the statement, or null for all.
     PublishSetting(*const c_char),
 }
@@ -145,6 +147,15 @@ unsafe extern "C-unwind" fn prepare(
                     *afterwards = Afterwards::ForgetOldPlace(planned);
                 }
             }
+            NodeTag::T_AlterRoleStmt | NodeTag::T_DropRoleStmt if agent_role::is_intact() => {
+                *afterwards = Afterwards::CheckAgentRole;
+            }
+            NodeTag::T_RenameStmt
+                if (*node.cast::<pg_sys::RenameStmt>()).renameType == pg_sys::ObjectType::OBJECT_ROLE
+                    && agent_role::is_intact() =>
+            {
+                *afterwards = Afterwards::CheckAgentRole;
+            }
             NodeTag::T_CheckPointStmt => *afterwards = Afterwards::AwaitFreeSpace,
             NodeTag::T_AlterSystemStmt => {
                 let node = node.cast::<pg_sys::AlterSystemStmt>();
@@ -173,6 +184,7 @@ unsafe extern "C-unwind" fn finish(afterwards: *const Afterwards) {
         Afterwards::Nothing | Afterwards::ForgetDatabase(Oid::INVALID) => {}
         Afterwards::ForgetDatabase(database) => table().remove_database(database.to_u32(), None),
         Afterwards::ForgetOldPlace(moved) => databases::end_move(moved),
+        Afterwards::CheckAgentRole => agent_role::require_intact(),
         Afterwards::AwaitFreeSpace => free_space::wait_until_logged(),
         Afterwards::PublishSetting(name) => {
             // SAFETY: the statement lives until its command has ended.

@@ -228,6 +228,11 @@ impl Segments {
         join_all(entries.into_iter().map(|entry| self.open(entry))).await;
     }
 
+    /// Returns the time of the node's first start, because the lock file is never written.
+    pub(crate) fn created_at(&self) -> Option<std::time::SystemTime> {
+        self.config().data.join("LOCK").metadata().ok()?.modified().ok()
+    }
+
     pub fn config(&self) -> &NodeConfig {
         &self.config
     }

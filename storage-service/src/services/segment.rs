@@ -11,7 +11,7 @@ use quorum::segment::{PromiseRequest, StartRequest};
 use tonic::{Request, Response, Status};
 use types::{Epoch, Membership, SegmentId, VolumeId};
 
-use super::status::node_status;
+use super::status::{add_archive_headers, node_status};
 use crate::access::{Grant, Right};
 use crate::node::{NoAnswer, Segments};
 use crate::segment::Segment;
@@ -203,10 +203,18 @@ impl SegmentRpc for SegmentService {
             wanted = Some(volume);
         }
         let segments = Arc::clone(&self.segments);
-        let status = tokio::task::spawn_blocking(move || node_status(&segments, &grant, wanted));
-        status
-            .await
-            .map(Response::new)
-            .map_err(|error| Status::internal(error.to_string()))
+        let is_urgent = request.metadata().contains_key(proto::archive_headers::NOW);
+        let answer = move || {
+            let mut response = Response::new(node_status(&segments, &grant, wanted));
+            add_archive_headers(
+                response.metadata_mut(),
+                &segments,
+                &grant,
+                wanted.filter(|_| is_urgent),
+            );
+            response
+        };
+        let answered = tokio::task::spawn_blocking(answer).await;
+        answered.map_err(|error| Status::internal(error.to_string()))
     }
 }

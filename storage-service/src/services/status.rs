@@ -5,12 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proto::convert::{history_to_wire, uuid_to_wire};
-use proto::v1;
+use proto::{archive_headers, v1};
 use quorum::Monotonic;
 use quorum::follow::KnownFollower;
 use quorum::quota::QuotaReport;
 use quorum::segment::SegmentMachine;
 use quorum::values::{ValueKey, ValueName};
+use tonic::metadata::{MetadataMap, MetadataValue};
 use types::VolumeId;
 
 use crate::access::Grant;
@@ -52,6 +53,42 @@ pub fn node_status(segments: &Segments, grant: &Grant, wanted: Option<VolumeId>)
             .collect(),
         volume_count: Some(BTreeSet::from_iter(assigned.filter_map(ListedSegment::volume)).len() as u64),
         has_other_volumes: others.iter().any(|listed| !listed.condition.is_unassigned()),
+    }
+}
+
+/// `urgent` is the volume that the client wants archived now.
+pub fn add_archive_headers(
+    headers: &mut MetadataMap,
+    segments: &Segments,
+    grant: &Grant,
+    urgent: Option<VolumeId>,
+) {
+    let Some(settings) = &segments.config().archive else {
+        return;
+    };
+    if grant.could_read(None) {
+        headers.insert_bin(
+            archive_headers::URL,
+            MetadataValue::from_bytes(settings.archive.url.as_bytes()),
+        );
+        if let Some(created) = segments
+            .created_at()
+            .and_then(|at| at.duration_since(UNIX_EPOCH).ok())
+        {
+            headers.insert(
+                archive_headers::NODE_CREATED_AT,
+                (created.as_millis() as u64).into(),
+            );
+        }
+    }
+    if urgent.is_some_and(|volume| grant.could_write(volume)) {
+        let mut has_values = false;
+        for listed in segments.list().iter().filter(|listed| listed.volume() == urgent) {
+            if let Condition::Open(open) = &listed.condition {
+                has_values |= open.archiver.as_ref().is_some_and(|it| it.hurry(&open.segment));
+            }
+        }
+        headers.insert(archive_headers::HAS_VALUES, u32::from(has_values).into());
     }
 }
 

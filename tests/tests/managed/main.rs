@@ -10,4 +10,5 @@ mod gateway;
 mod http_api;
 mod kubelet;
 mod kubernetes;
+mod life;
 mod simulated_operator;

@@ -22,7 +22,12 @@ const BLOCKS: u16 = 43;
 const COMPUTE_USER: &str = "quorum-compute";
 
 /// Starts the supervisor and the gateway unless they run, and makes them the caller's defaults in `quorumctl`.
-pub fn start(layout: &DeploymentLayout, record: Record) -> Result<Supervisor> {
+/// `other` has the name and the nodes of the other region.
+pub fn start(
+    layout: &DeploymentLayout,
+    record: Record,
+    other: Option<(&str, &[NodeProcess])>,
+) -> Result<Supervisor> {
     let last = last_port(layout);
     let mut supervisor = describe(layout, record, last.unwrap_or(FIRST_PORT), compute_account()?)?;
     let daemons = [supervisor.process(), supervisor.gateway()];
@@ -40,7 +45,13 @@ pub fn start(layout: &DeploymentLayout, record: Record) -> Result<Supervisor> {
     }
     if supervisor.process().running_pid().is_none() {
         report::step("Starting the supervisor");
-        supervisor.start(&[])?;
+        let flag = other.map(|(name, nodes)| {
+            format!(
+                "--region={name}={}",
+                Vec::from_iter(nodes.iter().map(NodeProcess::address)).join(",")
+            )
+        });
+        supervisor.start(flag.as_slice())?;
     }
     if supervisor.gateway().running_pid().is_none() {
         report::step("Starting the gateway");

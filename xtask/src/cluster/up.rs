@@ -121,12 +121,13 @@ pub fn up(options: &UpOptions) -> Result<()> {
             .map(|second| start_second_region(&layout, &tools, &servers[0], second))
             .transpose()
     });
+    let other_region = second.is_some().then_some(("2", far_nodes.as_slice()));
     let far = match started {
         Ok(far) => far,
         // The databases do not need these servers, whose volume may have been handed over to the supervisor.
         Err(error) => {
             return Err(
-                match service::has_run(&layout) && service::start(&layout, record).is_ok() {
+                match service::has_run(&layout) && service::start(&layout, record, other_region).is_ok() {
                     true => error
                         .context("the supervisor and its databases run, but the development server does not"),
                     false => error,
@@ -142,9 +143,10 @@ pub fn up(options: &UpOptions) -> Result<()> {
         None => "no server is the writer",
     })?;
     // The first region's supervisor starts after this one, and so remains the default.
-    let far_supervisor = second.map(|second| service::start(&second.layout, second.record));
+    let far_supervisor =
+        second.map(|second| service::start(&second.layout, second.record, Some(("1", &nodes))));
     // This comes last, because a server creates its volume only on empty nodes.
-    let supervisor = service::start(&layout, record);
+    let supervisor = service::start(&layout, record, other_region);
     print_result(&layout, &tools, writer, &replicas)?;
     if let Ok(supervisor) = &supervisor {
         print_value("console_url", &supervisor.url());

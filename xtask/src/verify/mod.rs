@@ -30,7 +30,7 @@ use crate::{report, setup};
 #[derive(Args)]
 pub struct TestOptions {
     /// Run these suites, including their long tests. --list names them [default: a short form of all but `console`, `drivers`,
-    /// `extensions`, `images`, `kubelet`, `packages`, `semver`, `source_build`, `systemd`, `upgrade` and `versions`].
+    /// `extensions`, `images`, `kubelet`, `life`, `packages`, `semver`, `source_build`, `systemd`, `upgrade` and `versions`].
     suites: Vec<String>,
     /// Run at full length: every round, every subset. If no suite is named, run all but `extensions` and `source_build`.
     /// Repeat the command to continue a run that was interrupted or has failed.

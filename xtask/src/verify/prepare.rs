@@ -44,6 +44,9 @@ pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
             setup::install_promtool()?;
             setup::build_operator("operator")
         }
+        "life" => [PgMajor::V15, PgMajor::V18]
+            .into_iter()
+            .try_for_each(|major| setup::prepare_postgres(major).map(drop)),
         "packages" => package::prepare_test(),
         "source_build" => setup::install_source_build(&Binaries::of(major)),
         "systemd" => package::prepare_systemd_test(),

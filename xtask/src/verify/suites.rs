@@ -22,14 +22,15 @@ const UNIT_PARTS: [(&str, &str); 3] = [
 /// Suites that run only when they are named, because they install or build what nothing else needs.
 const ON_REQUEST: [&str; 2] = ["extensions", "source_build"];
 /// Suites that a short run leaves out, because they need large tools or further builds.
-const NOT_IN_SHORT_RUNS: [&str; 9] = [
-    "console", "drivers", "images", "kubelet", "packages", "semver", "systemd", "upgrade", "versions",
+const NOT_IN_SHORT_RUNS: [&str; 10] = [
+    "console", "drivers", "images", "kubelet", "life", "packages", "semver", "systemd", "upgrade", "versions",
 ];
 /// System suites that a full run does not repeat for each major version.
-const ON_ONE_VERSION: [&str; 8] = [
+const ON_ONE_VERSION: [&str; 9] = [
     "images",
     "kubelet",
     "kubernetes",
+    "life",
     "manual",
     "packages",
     "sim",

@@ -3,7 +3,8 @@
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use client::{ClientConfig, VolumeValues, locate_volume, observe_volume};
+use api::Locale;
+use client::{ClientConfig, VolumeValues, load_record, locate_volume, observe_volume};
 use pgdata::configuration::{Configuration, ConfigurationState, Parameters};
 use pgdata::{AuthMethod, NewDirectory};
 use quorum::QuorumSet;
@@ -17,6 +18,7 @@ use crate::messages::{Spec, StartAs};
 use crate::protocol::Placement;
 
 const LOCALE: &str = "C.UTF-8";
+const ICU: &str = "icu:";
 
 /// The parameters of a new cluster, in place of those that `initdb` derives from the machine.
 const INITIAL_PARAMETERS: [(&str, &str); 10] = [
@@ -38,6 +40,8 @@ pub struct Source {
     /// `None` for an empty volume.
     control: Option<VolumeControl>,
     configuration: Option<Configuration>,
+    /// For an empty volume.
+    locale: Locale,
 }
 
 impl Source {
@@ -47,6 +51,7 @@ impl Source {
             return Ok(Source {
                 control: None,
                 configuration: None,
+                locale: load_locale(&config).await?,
             });
         }
         let (control, configuration) =
@@ -54,13 +59,14 @@ impl Source {
         Ok(Source {
             control: Some(control?),
             configuration: configuration?,
+            locale: Locale::default(),
         })
     }
 
     pub async fn create_directory(self, spec: &Spec, role: StartAs, placement: &Placement) -> Result<()> {
         match self.control {
             Some(control) => create_cache(control)?,
-            None => initdb(spec, placement).await?,
+            None => initdb(spec, placement, &self.locale).await?,
         }
         if role != StartAs::Writer {
             pgdata::become_replica(pgdata())?;
@@ -74,6 +80,11 @@ impl Source {
                     .into(),
                 false => logged.clone(),
             };
+            for name in ["lc_monetary", "lc_numeric", "lc_time"] {
+                if let Some(locale) = self.locale.name.as_ref().filter(|name| !name.starts_with(ICU)) {
+                    first.parameters.insert(name.to_owned(), locale.clone());
+                }
+            }
             first
         });
         // This directory has not seen a start, so its fallback is the volume without `ALTER SYSTEM`.
@@ -97,6 +108,32 @@ async fn is_empty(config: &ClientConfig) -> Result<bool> {
             .is_some_and(|status| status.base.is_none())
     };
     Ok(QuorumSet::of(&located.membership).is_write_quorum(lacks_base))
+}
+
+/// Reads the locale from the supervisor's record.
+async fn load_locale(config: &ClientConfig) -> Result<Locale> {
+    let record: serde_json::Value = serde_json::from_slice(&load_record(config).await?).unwrap_or_default();
+    let locale = serde_json::from_value::<Option<Locale>>(record["lifecycle"]["locale"].clone());
+    Ok(locale
+        .context("cannot read the database's locale")?
+        .unwrap_or_default())
+}
+
+fn locale_flags(locale: &Locale) -> Vec<String> {
+    let (name, encoding) = (locale.name.as_deref(), locale.encoding.as_deref());
+    let is_utf8 = encoding.is_none_or(|encoding| encoding.replace('-', "").eq_ignore_ascii_case("utf8"));
+    let neutral = if is_utf8 { LOCALE } else { "C" };
+    let icu = name.and_then(|name| name.strip_prefix(ICU));
+    let libc = name.filter(|_| icu.is_none()).unwrap_or(neutral);
+    // With C, initdb would choose SQL_ASCII.
+    let encoding = encoding.or([LOCALE, "C", "POSIX"].contains(&libc).then_some("UTF8"));
+    let mut flags = vec![format!("--locale={libc}"), format!("--lc-messages={LOCALE}")];
+    flags.extend(encoding.map(|encoding| format!("--encoding={encoding}")));
+    flags.extend(
+        icu.iter()
+            .flat_map(|icu| ["--locale-provider=icu".to_owned(), format!("--icu-locale={icu}")]),
+    );
+    flags
 }
 
 async fn load_configuration(config: &ClientConfig) -> Result<Option<Configuration>> {
@@ -126,15 +163,10 @@ fn create_cache(volume: VolumeControl) -> Result<()> {
     Ok(())
 }
 
-async fn initdb(spec: &Spec, placement: &Placement) -> Result<()> {
+async fn initdb(spec: &Spec, placement: &Placement, locale: &Locale) -> Result<()> {
     let output = tokio::process::Command::new(placement.bin_directory.join("initdb"))
-        .args([
-            "--no-sync",
-            "--auth=reject",
-            "--encoding=UTF8",
-            "--locale",
-            LOCALE,
-        ])
+        .args(["--no-sync", "--auth=reject"])
+        .args(locale_flags(locale))
         .args(["--username", &spec.superuser, "--pgdata", PGDATA])
         // Saves the search for the machine's time zone.
         .env("TZ", "UTC")

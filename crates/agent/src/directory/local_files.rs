@@ -7,8 +7,10 @@ use anyhow::Result;
 use client::{ClientConfig, Timeouts, Transport};
 use pgdata::configuration::{COMPANION_ROLE, is_local_parameter, line};
 use postgres_protocol::escape::escape_identifier;
+use serde::{Deserialize, Serialize};
 use tls::{Tls, TlsFiles};
 use token::TokenFile;
+use types::VolumeId;
 
 use super::access_rules::REPLICATION_ROLE;
 use super::write;
@@ -22,6 +24,7 @@ const CLIENT_PAIR: &str = "client.pem";
 const SERVER_PAIR: &str = "server.pem";
 const TOKEN: &str = "volume.token";
 const GATEWAY_KEY: &str = "gateway.key";
+const NODES: &str = "nodes.json";
 const PASSWORD: &str = "pgpass";
 /// How long to repeat a request to the nodes. The supervisor repeats the whole start.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,17 +48,18 @@ pub fn write_local_files(spec: &Spec, placement: &Placement) -> Result<()> {
     if let Some(token) = &credentials.token {
         write(TOKEN, token)?;
     }
+    write(NODES, &serde_json::to_string(&Nodes::of(spec))?)?;
     write(LOCAL_CONF, &settings(spec, placement))
 }
 
-/// Returns the files for connections to the nodes, by their flags of `quorumctl`.
+/// Returns the files for connections to the nodes, by the stems of their parameters.
 fn node_files(spec: &Spec) -> Vec<(&'static str, &'static str)> {
     let mut files = Vec::from_iter(spec.credentials.token.as_ref().map(|_| ("token", TOKEN)));
     if spec.credentials.node_credentials.is_some() {
         files.extend([
-            ("tls-ca", AUTHORITY),
-            ("tls-cert", CLIENT_PAIR),
-            ("tls-key", CLIENT_PAIR),
+            ("tls_ca", AUTHORITY),
+            ("tls_cert", CLIENT_PAIR),
+            ("tls_key", CLIENT_PAIR),
         ]);
     }
     files
@@ -81,8 +85,9 @@ fn settings(spec: &Spec, placement: &Placement) -> String {
         ("ssl_cert_file", &format!("../{SERVER_PAIR}")),
         ("ssl_key_file", &format!("../{SERVER_PAIR}")),
         ("primary_conninfo", &conninfo),
-        ("restore_command", &restore_command(spec, &placement.quorumctl)),
+        ("restore_command", &restore_command()),
         ("wal_retrieve_retry_interval", "1s"),
+        ("pg_quorum.agent_role", &spec.superuser),
         ("pg_quorum.companion_login", "on"),
         ("pg_quorum.forward_conninfo", &login),
         ("pg_quorum.hibernate_cache", "on"),
@@ -98,49 +103,76 @@ fn settings(spec: &Spec, placement: &Placement) -> String {
         .filter(|(name, _)| is_local_parameter(name));
     let mut text = String::from_iter(defaults.map(|(name, value)| line(name, value)));
     text.extend(settings.map(|(name, value)| line(name, value)));
-    for (flag, file) in node_files(spec) {
-        text += &line(
-            &format!("pg_quorum.{}_file", flag.replace('-', "_")),
-            &format!("../{file}"),
-        );
+    for (stem, file) in node_files(spec) {
+        text += &line(&format!("pg_quorum.{stem}_file"), &format!("../{file}"));
     }
     text
 }
 
-fn restore_command(spec: &Spec, quorumctl: &Path) -> String {
-    let word = |text: &str| format!("'{}'", text.replace('\'', r"'\''").replace('%', "%%"));
-    let flags = Vec::from_iter(
-        node_files(spec)
-            .iter()
-            .map(|(flag, file)| format!("--{flag} ../{file}")),
-    );
-    format!(
-        "{} --nodes {} --volume {} {} wal fetch %f \"%p\"",
-        word(&quorumctl.to_string_lossy()),
-        word(&spec.credentials.nodes.join(",")),
-        spec.volume,
-        flags.join(" "),
-    )
+/// Names the program as it was started, because an upgrade may have replaced its file since.
+fn restore_command() -> String {
+    let program = std::env::args_os().next().unwrap_or_default();
+    let program = program
+        .to_string_lossy()
+        .replace('\'', r"'\''")
+        .replace('%', "%%");
+    format!("'{program}' fetch-wal .. %f \"%p\"")
+}
+
+/// The way to the nodes, apart from the files with the credentials.
+#[derive(Serialize, Deserialize)]
+struct Nodes {
+    addresses: Vec<String>,
+    volume: VolumeId,
+    has_tls: bool,
+    has_token: bool,
+}
+
+impl Nodes {
+    fn of(spec: &Spec) -> Nodes {
+        Nodes {
+            addresses: spec.credentials.nodes.clone(),
+            volume: spec.volume,
+            has_tls: spec.credentials.node_credentials.is_some(),
+            has_token: spec.credentials.token.is_some(),
+        }
+    }
+
+    fn config(self) -> Result<ClientConfig> {
+        Ok(ClientConfig {
+            nodes: self.addresses,
+            volume: Some(self.volume),
+            transport: Transport {
+                timeouts: Timeouts {
+                    quorum: QUORUM_TIMEOUT,
+                    ..Timeouts::default()
+                },
+                tls: self
+                    .has_tls
+                    .then(|| Tls::load(tls_files(Path::new(""))))
+                    .transpose()?,
+                token: self.has_token.then(|| TokenFile::new(TOKEN.into())),
+            },
+        })
+    }
+}
+
+pub fn tls_files(home: &Path) -> TlsFiles {
+    TlsFiles {
+        authority: home.join(AUTHORITY),
+        certificate: home.join(CLIENT_PAIR),
+        key: home.join(CLIENT_PAIR),
+    }
 }
 
 /// Returns the agent's own way to the nodes.
 pub fn client_config(spec: &Spec) -> Result<ClientConfig> {
-    let credentials = &spec.credentials;
-    let files = credentials.node_credentials.as_ref().map(|_| TlsFiles {
-        authority: AUTHORITY.into(),
-        certificate: CLIENT_PAIR.into(),
-        key: CLIENT_PAIR.into(),
-    });
-    Ok(ClientConfig {
-        nodes: credentials.nodes.clone(),
-        volume: Some(spec.volume),
-        transport: Transport {
-            timeouts: Timeouts {
-                quorum: QUORUM_TIMEOUT,
-                ..Timeouts::default()
-            },
-            tls: files.map(Tls::load).transpose()?,
-            token: credentials.token.as_ref().map(|_| TokenFile::new(TOKEN.into())),
-        },
-    })
+    Nodes::of(spec).config()
+}
+
+/// Copies a WAL file of the home's volume. Returns whether the volume has it.
+pub async fn fetch_wal(name: &str, path: &Path) -> Result<bool> {
+    let mut config = serde_json::from_slice::<Nodes>(&std::fs::read(NODES)?)?.config()?;
+    config.transport.timeouts = Timeouts::default();
+    operations::wal_file::fetch(config, name, path, &|text| eprintln!("quorum-agent: {text}")).await
 }

@@ -66,7 +66,7 @@ pub(super) fn read() -> Result<(Spec, StartAs, Placement)> {
     );
     let placement = Placement {
         bin_directory,
-        quorumctl: std::env::current_exe()?.with_file_name("quorumctl"),
+        quorumctl: PathBuf::new(),
         account: account()?,
         host: variable(ADDRESS_VARIABLE)?,
         port: POSTGRES_PORT,

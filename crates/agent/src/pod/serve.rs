@@ -10,9 +10,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use super::launch::{self, AGENT_PORT, UID_VARIABLE};
-use super::wire::{Envelope, PodRequest, receive, send};
+use super::wire::{Addressed, PodRequest, receive, send};
 use crate::messages::Phase;
-use crate::requests::{Handler, REQUEST_TIMEOUT};
+use crate::requests::{Handler, Incoming, REQUEST_TIMEOUT};
 use crate::status::Status;
 use crate::{handover, lifecycle};
 
@@ -69,11 +69,14 @@ async fn accept(listener: TcpListener, tls: Tls, uid: String, handler: Handler) 
 }
 
 async fn exchange(connection: &mut Connection, uid: &str, handler: &Handler) -> io::Result<()> {
-    let Envelope { pod_uid, request } = receive(connection).await?;
+    let Addressed { pod_uid, request } = receive(connection).await?;
     match request {
         _ if pod_uid != uid => Err(io::Error::other("the request is for another pod")),
-        PodRequest::Compute(request) => send(connection, &handler.reply(*request).await).await,
-        PodRequest::Log(count) => {
+        Incoming::Job(request) => send(connection, &crate::jobs::reply(&handler.status, request).await).await,
+        Incoming::Other(PodRequest::Compute(request)) => {
+            send(connection, &handler.reply(*request).await).await
+        }
+        Incoming::Other(PodRequest::Log(count)) => {
             let log = handler.status.log.clone();
             send(
                 connection,

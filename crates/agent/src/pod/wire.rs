@@ -17,6 +17,14 @@ pub struct Envelope {
     pub request: PodRequest,
 }
 
+/// An [`Envelope`] for any request.
+#[doc(hidden)]
+#[derive(Serialize, Deserialize)]
+pub struct Addressed<R> {
+    pub pod_uid: String,
+    pub request: R,
+}
+
 #[derive(Serialize, Deserialize)]
 pub enum PodRequest {
     /// Answered with a [`Reply`](crate::protocol::Reply).

@@ -11,7 +11,7 @@ use types::PgMajor;
 use crate::status::Status;
 
 /// Options of a connection take precedence over the settings of server, database and role.
-const OPTIONS: [&str; 28] = [
+const OPTIONS: [&str; 29] = [
     "auto_explain.log_min_duration=-1",
     "client_min_messages=error",
     "debug_print_parse=off",
@@ -35,6 +35,7 @@ const OPTIONS: [&str; 28] = [
     "pg_quorum.stale_reads_timeout=0",
     "pg_stat_statements.track=none",
     "pgaudit.log=none",
+    "role=none",
     "search_path=pg_catalog",
     "session_preload_libraries=",
     "statement_timeout=0",

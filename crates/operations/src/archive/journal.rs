@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use archive::RestorePlan;
 use serde::{Deserialize, Serialize};
 use types::{Membership, SegmentMember, VolumeId};
@@ -108,6 +108,19 @@ impl Journal {
             &self.path,
             &serde_json::to_vec_pretty(choices)?,
         )?)
+    }
+
+    /// Adds to the error of a restore that has begun how to go on.
+    pub fn with_next_steps(&self, error: anyhow::Error) -> anyhow::Error {
+        let Some(choices) = self.load() else {
+            return error;
+        };
+        let volume = choices.fetched.map(|_| format!("volume {} and ", choices.volume));
+        anyhow!(
+            "{error:#}\nRepeat the command to continue. To begin again, delete {}the file {}",
+            volume.unwrap_or_default(),
+            self.path.display()
+        )
     }
 
     pub fn remove(&self) -> Result<()> {

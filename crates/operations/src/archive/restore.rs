@@ -38,6 +38,8 @@ pub struct Request {
     pub shares: Option<ShareCount>,
     /// Accept `shares` on nodes that keep no archive.
     pub without_archive: bool,
+    /// Whether the new volume is short-lived, and so gets no archive.
+    pub is_temporary: bool,
 }
 
 impl Request {
@@ -136,6 +138,7 @@ impl Restoring<'_> {
         journal.save(&choices)?;
         let (mut restore, _issued) = prepare(&config, original, &choices, &plan);
         (restore.request.name, restore.request.url) = (self.name.clone(), self.archive.url().to_owned());
+        restore.request.is_drill |= self.request.is_temporary;
         let wal_bytes = plan.end.bytes_since(plan.snapshot.applied);
         let snapshots = BTreeMap::from_iter(plans.iter().map(|plan| (plan.snapshot, plan.snapshot_bytes)));
         let snapshot_bytes = snapshots.values().sum();

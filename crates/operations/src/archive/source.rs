@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use archive::{Archive, Location, VolumeArchive};
-use client::{ListedVolume, LocatedVolume, VolumeList, locate_volume};
+use client::{ListedVolume, LocatedVolume, VolumeList, archive_now, locate_volume};
 use quorum::values::ValueName;
 use serde::Deserialize;
 use types::{ArchiveReport, Lsn, VolumeId, VolumeName};
@@ -15,6 +15,7 @@ use crate::Context;
 
 /// How often to ask the nodes while waiting.
 const POLL: Duration = Duration::from_millis(500);
+const FLUSH_POLL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Default, Debug)]
 pub struct Source {
@@ -25,7 +26,7 @@ pub struct Source {
 }
 
 impl Source {
-    pub(crate) fn archive(&self, location: &Location) -> Result<Archive> {
+    pub fn archive(&self, location: &Location) -> Result<Archive> {
         Ok(Archive::at(
             location,
             self.archive_credentials.as_deref(),
@@ -121,6 +122,30 @@ pub async fn report_of_nodes(
                     .unwrap_or("the nodes report no problem")
             ),
         }
+    }
+}
+
+/// Makes the nodes archive all that the volume has now, and waits for that. It gives up as soon as they report a failure.
+pub async fn flush(context: Context<'_>, timeout: Duration) -> Result<()> {
+    let (began, config, mut wanted) = (Instant::now(), context.config()?, Lsn::MAX);
+    loop {
+        let has_values = archive_now(&config).await?;
+        let (located, report) = ask_nodes(context).await?;
+        wanted = volume_end(&located).map_or(wanted, |end| end.min(wanted));
+        if has_values && report.summary.archived_lsn >= wanted && report.summary.snapshot_lsn.is_some() {
+            return Ok(());
+        }
+        if let Some(problem) = report.problem {
+            bail!("the archive is behind: {problem}");
+        }
+        ensure!(
+            began.elapsed() < timeout,
+            "the archive is behind: {}",
+            archive_health(&located)
+                .problem
+                .unwrap_or_else(|| "the upload has not ended".to_owned())
+        );
+        tokio::time::sleep(FLUSH_POLL).await;
     }
 }
 

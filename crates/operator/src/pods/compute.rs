@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use agent::messages::{Phase, Report, Spec};
 use agent::pod::launch::POSTGRES_PORT;
-use agent::pod::wire::{Envelope, PodRequest, receive, send};
+use agent::pod::wire::{Addressed, PodRequest, receive, send};
 use agent::protocol::{Reply, Request};
 use api::Problem;
 use k8s_openapi::api::core::v1::Pod;
@@ -227,10 +227,10 @@ impl Compute {
         self.exchange(agents, PodRequest::Log(lines), LOG_TIMEOUT).await
     }
 
-    async fn exchange<T: DeserializeOwned>(
+    pub async fn exchange<T: DeserializeOwned>(
         &self,
         agents: &Agents,
-        request: PodRequest,
+        request: impl serde::Serialize,
         limit: Duration,
     ) -> Result<T, Problem> {
         let (name, pod_uid) = (&self.name, self.uid.clone());
@@ -244,7 +244,7 @@ impl Compute {
                 Some(connection) => connection,
                 None => agents.connect(address, self.volume).await?,
             };
-            send(&mut connection, &Envelope { pod_uid, request }).await?;
+            send(&mut connection, &Addressed { pod_uid, request }).await?;
             let reply = receive(&mut connection).await?;
             *self.idle_connection.lock() = Some(connection);
             io::Result::Ok(reply)

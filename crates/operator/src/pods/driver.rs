@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use agent::jobs::messages::{JobReply, JobRequest};
 use agent::messages::{Alteration, Order, Phase, Report, Spec, StartAs};
 use agent::protocol::{ALTER_TIMEOUT, ORDER_TIMEOUT, Request};
 use anyhow::Context;
@@ -276,6 +277,12 @@ impl Driver for Pods {
     ) -> Result<Vec<String>, Problem> {
         let (compute, request) = (self.compute(volume, slot)?, Request::Alter(alteration.clone()));
         Ok(alteration.pending_in(compute.call(&self.agents, request, ALTER_TIMEOUT).await?))
+    }
+
+    async fn job(&self, volume: VolumeId, slot: Slot, request: JobRequest) -> JobReply {
+        self.compute(volume, slot)?
+            .exchange(&self.agents, request, ORDER_TIMEOUT)
+            .await?
     }
 
     /// The pods have equal shares, one after the other.

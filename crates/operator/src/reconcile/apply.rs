@@ -68,6 +68,9 @@ impl Reconciler {
             _ if record.stage == Stage::Deleting => self.service.delete(name).await?,
             Some(owner) if !is_owned => {
                 let mut policy = self.deletions.last_policy(name, owner).await?;
+                if self.service.lifecycle(name, record.volume).is_placeholder {
+                    return self.remove_placeholder(&record).await.map(|()| resource);
+                }
                 if self.service.is_protected(&record) {
                     policy = Some(DeletionPolicy::Retain);
                 }
@@ -87,6 +90,7 @@ impl Reconciler {
     /// Applies a resource that [`Reconciler::current`] has returned.
     pub(super) async fn apply(&self, name: &DatabaseName, resource: &Database) -> Result<(), Problem> {
         let (spec, policy) = (&resource.spec, resource.spec.policy()?);
+        self.create_by_operation(name, resource, &policy).await?;
         match self.record(name) {
             None => self.create(name, resource, policy).await?,
             Some(record) if is_applied(resource, &record) => return Ok(()),
@@ -105,6 +109,7 @@ impl Reconciler {
                 self.service.resume_creation(name).await?;
             }
         }
+        self.apply_protection(name, spec).await?;
         if let Some(quota_bytes) = spec.quota_bytes()? {
             self.service.ensure_quota(name, quota_bytes).await?;
         }
@@ -120,6 +125,7 @@ impl Reconciler {
         if let Some(wanted) = spec.wanted_shares()? {
             self.service.ensure_shares(name, wanted).await?;
         }
+        self.apply_operations(name, spec).await?;
         let generation = resource.metadata.generation;
         self.service
             .amend(name, move |record| record.binding.generation = generation)
@@ -129,7 +135,7 @@ impl Reconciler {
     async fn create(&self, name: &DatabaseName, resource: &Database, policy: Policy) -> Result<(), Problem> {
         if let Some(volume) = resource.status.as_ref().and_then(|status| status.volume.as_ref()) {
             return Err(Problem::not_found(format!(
-                "cannot find the database in volume {volume}: check the storage nodes and their disks. No empty database is created in its place"
+                "cannot find the database in volume {volume}: check the storage nodes and their disks. No empty database is created in its place. If the nodes are lost, run `quorumctl database undelete {name}`"
             )));
         }
         if resource.metadata.deletion_timestamp.is_some() {
@@ -151,8 +157,15 @@ impl Reconciler {
                 shares: resource.spec.shares,
                 without_archive: resource.spec.without_archive == Some(true),
             };
-            return self.service.create_for(binding, request).await.map(drop);
+            return self
+                .service
+                .create_with_locale(binding, request, resource.spec.locale())
+                .await
+                .map(drop);
         };
+        if !resource.spec.locale().is_default() {
+            return Err(Problem::invalid("invalid locale: a copy has that of its source"));
+        }
         let original = self.require_record(&source.database.parse().map_err(Problem::invalid)?)?;
         if postgres.is_some_and(|wanted| wanted != u32::from(original.postgres)) {
             return Err(Problem::invalid(format!(

@@ -139,6 +139,13 @@ impl Reconciler {
         }
         for database in self.service.summaries() {
             let view = views.entry(database.record.name.clone()).or_default();
+            view.lifecycle = self
+                .service
+                .lifecycle(&database.record.name, database.record.volume);
+            view.lifecycle
+                .operation
+                .iter_mut()
+                .for_each(|operation| operation.progress = None);
             view.database = Some(database);
         }
         for secret in secrets.state() {

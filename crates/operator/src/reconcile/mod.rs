@@ -1,7 +1,7 @@
 //! Makes the supervisor's databases match the resources, and reports their state in the resources.
 //!
 //! ```text
-//!  dispatch ──▶ worker ──▶ apply ──▶ settings      to the supervisor's Service
+//!  dispatch ──▶ worker ──▶ apply ──▶ settings, operations: to the supervisor's Service
 //!  (caches)     (a name)    ▲ └────▶ deletions
 //!                 │         └─────── requests      the HTTP API writes a resource, and applies it
 //!                 └──▶ secret, report              to the API server
@@ -14,6 +14,7 @@
 mod apply;
 mod deletions;
 mod dispatch;
+mod operations;
 mod report;
 mod requests;
 mod secret;

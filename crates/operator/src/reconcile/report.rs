@@ -20,6 +20,7 @@ const SECRET_FAILED: &str = "SecretFailed";
 pub struct Observation<'a> {
     /// The database, if it belongs to this resource.
     pub database: Option<&'a Summary>,
+    pub operation: Option<api::Operation>,
     /// The Secret's name. `None` until the first spec is applied.
     pub secret: Option<Result<String, Problem>>,
     /// The outcome of the last attempt to apply this generation.
@@ -55,6 +56,7 @@ pub fn new_status(resource: &Database, observation: &Observation<'_>) -> Option<
             }
         }
     }
+    new.operation = observation.operation.clone().map(Into::into);
     let condition = |kind: &str, (status, reason, message): Verdict<'_>| Condition {
         type_: kind.to_owned(),
         status: status.to_owned(),
@@ -226,6 +228,7 @@ mod tests {
     fn observe(database: Option<&Summary>, failure: Option<Problem>) -> Observation<'_> {
         Observation {
             database,
+            operation: None,
             secret: Some(Ok("shop-app".to_owned())),
             failure,
         }

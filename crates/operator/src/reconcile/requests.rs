@@ -2,12 +2,16 @@
 
 use std::sync::Arc;
 
-use api::{Access, Adopt, Branch, Change, Create, DatabaseName, Problem, ProblemKind};
+use api::{
+    Access, Action, Adopt, Branch, Change, Create, DatabaseName, LifecycleChange, Locale, Operation, Problem,
+    ProblemKind, StartOperation,
+};
 use async_trait::async_trait;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use supervisor::http::Changes;
 use supervisor::record::AppliedSettings;
+use supervisor::service::Service;
 use supervisor::volumes::resolve_time;
 
 use super::Reconciler;
@@ -39,9 +43,16 @@ impl Requests {
 #[async_trait]
 impl Changes for Requests {
     async fn create(&self, request: Create) -> Result<Access, Problem> {
+        self.create_with_locale(request, Locale::default()).await
+    }
+
+    async fn create_with_locale(&self, request: Create, locale: Locale) -> Result<Access, Problem> {
+        locale.check()?;
         self.in_turn(&request.name.clone(), |reconciler, name| async move {
             let spec = DatabaseSpec {
                 postgres: request.postgres,
+                locale: locale.name.clone(),
+                encoding: locale.encoding.clone(),
                 ..DatabaseSpec::default()
             };
             let spec = spec.with_storage(request.quota_bytes, request.shares, request.without_archive)?;
@@ -49,7 +60,10 @@ impl Changes for Requests {
                 .declare(&name, spec.with_policy(request.policy.clone())?)
                 .await?;
             // The database exists now, so this only compares it with the request.
-            reconciler.service.create(request).await
+            reconciler
+                .service
+                .create_with_locale(Default::default(), request, locale)
+                .await
         })
         .await
     }
@@ -90,6 +104,67 @@ impl Changes for Requests {
         self.in_turn(name, |reconciler, name| async move {
             reconciler.change(&name, change).await?;
             reconciler.service.show(&name).await
+        })
+        .await
+    }
+
+    /// A new database gets a resource, because it would otherwise be stopped as a retained one.
+    async fn start_operation(
+        &self,
+        _: &Service,
+        name: &DatabaseName,
+        request: StartOperation,
+    ) -> Result<Operation, Problem> {
+        if !request.action.can_create() {
+            return self.0.service.start_operation(name, request).await;
+        }
+        self.in_turn(name, |reconciler, name| async move {
+            let has_resource = reconciler.current(&name).await?.is_some();
+            if !has_resource {
+                reconciler.insert(&name, DatabaseSpec::default(), true).await?;
+            }
+            let operation = reconciler.service.start_operation(&name, request).await?;
+            let record = reconciler.require_record(&name)?;
+            let is_check = matches!(&operation.action, Action::Import(import) if import.only_check);
+            if !has_resource && !is_check && reconciler.service.lifecycle(&name, record.volume).is_placeholder
+            {
+                let spec = DatabaseSpec {
+                    image: record.binding.image,
+                    ..DatabaseSpec::default()
+                };
+                reconciler
+                    .insert(&name, spec.with_policy(record.policy.into())?, false)
+                    .await?;
+            }
+            Ok(operation)
+        })
+        .await
+    }
+
+    async fn change_lifecycle(
+        &self,
+        _: &Service,
+        name: &DatabaseName,
+        change: LifecycleChange,
+    ) -> Result<api::Database, Problem> {
+        self.in_turn(name, |reconciler, name| async move {
+            let (protected, changed) = (
+                change.is_protected,
+                reconciler.service.change_lifecycle(&name, change).await?,
+            );
+            if let Some(resource) = reconciler.read(&name).await?.filter(|_| protected.is_some()) {
+                reconciler
+                    .rewrite(
+                        &name,
+                        &resource,
+                        DatabaseSpec {
+                            protected,
+                            ..resource.spec.clone()
+                        },
+                    )
+                    .await?;
+            }
+            Ok(changed)
         })
         .await
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{DatabaseName, Problem, ProblemKind};
+use api::{DatabaseName, Lifecycle, Problem, ProblemKind};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -31,6 +31,8 @@ const REPORT_PAUSE: Duration = Duration::from_secs(5);
 pub struct View {
     pub resource: Option<Arc<Database>>,
     pub database: Option<Summary>,
+    /// Without the progress of its operation, which changes all the time.
+    pub lifecycle: Lifecycle,
     pub secret_version: Option<String>,
 }
 
@@ -42,6 +44,7 @@ impl PartialEq for View {
     fn eq(&self, other: &View) -> bool {
         self.resource.as_ref().map(Arc::as_ptr) == other.resource.as_ref().map(Arc::as_ptr)
             && self.database == other.database
+            && self.lifecycle == other.lifecycle
             && self.secret_version == other.secret_version
     }
 }
@@ -105,7 +108,10 @@ impl Reconciler {
                 }
             }
             failure.send_replace(latest);
-            let change = views.wait_for(|new| new.revision() != view.revision() || !new.needs_work());
+            let state = |view: &View| view.lifecycle.operation.as_ref().map(|it| (it.id, it.state));
+            let change = views.wait_for(|new| {
+                new.revision() != view.revision() || !new.needs_work() || state(new) != state(&view)
+            });
             match timeout(pause, change).await.map(|change| change.is_ok()) {
                 Ok(true) => {
                     backoff = FIRST_PAUSE;
@@ -191,7 +197,9 @@ impl Reconciler {
             None => None,
         };
         let observation = Observation {
-            database,
+            // A placeholder's volume is not the database's.
+            database: database.filter(|_| !view.lifecycle.is_placeholder),
+            operation: view.lifecycle.operation.clone(),
             secret,
             failure,
         };

@@ -11,6 +11,6 @@ mod status;
 mod values;
 
 pub use definition::definition;
-pub use spec::{Database, DatabaseSpec, DeletionPolicy, Source};
+pub use spec::{Database, DatabaseSpec, DeletionPolicy, OperationSpec, Source};
 pub use status::{APPLIED, DatabaseStatus, READY, State};
 pub use values::Quota;

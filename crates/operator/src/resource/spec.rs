@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{Activity, Bounds, Change, Policy, PolicyChange, Problem};
+use api::{Activity, Bounds, Change, Locale, Policy, PolicyChange, Problem};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,15 +23,30 @@ use super::values::{self, Cores, Memory, Period, Quota, immutable};
     doc = "A PostgreSQL database on pg_quorum's storage nodes. The Secret NAME-app has its URI."
 )]
 #[serde(rename_all = "camelCase")]
-#[schemars(extend("default" = {}, "x-kubernetes-validations" = [immutable("postgres"), immutable("source")]))]
+#[schemars(extend("default" = {}, "x-kubernetes-validations" = [immutable("source"), immutable("locale"), immutable("encoding")]))]
 pub struct DatabaseSpec {
-    /// The major version of PostgreSQL. The default is the source's, or the chart's first. Immutable.
+    /// The major version of PostgreSQL. The default is the source's, or the chart's first. Raising it upgrades the database, for
+    /// which the image must have both versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "values::postgres")]
     pub postgres: Option<u32>,
     /// Makes this database a copy of another one. Immutable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<Source>,
+    /// A locale of the C library, such as en_US.UTF-8, or of ICU, such as icu:de-DE. The default is C.UTF-8. Immutable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 100))]
+    pub locale: Option<String>,
+    /// The encoding, such as LATIN1. The default is that of the locale. Immutable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 100))]
+    pub encoding: Option<String>,
+    /// An operation, which runs once for each value of this field. A new resource runs only one that creates its database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<OperationSpec>,
+    /// Refuses to delete the database, or to replace its data. Without this field, the database keeps its protection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protected: Option<bool>,
     /// The computes' image, for more extensions. It must be derived from the chart's image for this version.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512), pattern("^[A-Za-z0-9][A-Za-z0-9._:/@-]*$"))]
@@ -114,6 +129,26 @@ pub struct Source {
     pub time: Option<String>,
 }
 
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OperationSpec {
+    /// Any text. Change it to repeat the same action.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 100))]
+    pub id: Option<String>,
+    /// An action of the API, such as {"restore": {"time": "2026-03-01T14:30:00Z"}}.
+    #[schemars(schema_with = "values::object")]
+    pub action: serde_json::Value,
+    /// The Secret whose key `password` is for the other server of an import or an export.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253), pattern("^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$"))]
+    pub password_secret: Option<String>,
+    /// Ends an import that follows its source, with options of the API such as {"ignore_sessions": true}. It is tried until it succeeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "values::object")]
+    pub cutover: Option<serde_json::Value>,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub enum DeletionPolicy {
     #[default]
@@ -181,6 +216,13 @@ impl DatabaseSpec {
         replace(&mut self.ignored_activities, change.ignored_activities);
         replace(&mut self.ignored_roles, change.ignored_roles);
         Ok(self)
+    }
+
+    pub fn locale(&self) -> Locale {
+        Locale {
+            name: self.locale.clone(),
+            encoding: self.encoding.clone(),
+        }
     }
 
     /// Returns the quota as the API takes it.

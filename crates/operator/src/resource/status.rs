@@ -37,12 +37,43 @@ pub struct DatabaseStatus {
     pub serving_zones: Option<i64>,
     /// The split that is under way, or the reason why the database cannot grow.
     pub growth: Option<String>,
+    /// The running operation, or else the last one.
+    pub operation: Option<OperationStatus>,
     /// The last generation of the spec that was applied completely.
     pub observed_generation: Option<i64>,
     /// Ready: clients can connect with the Secret's URI. Applied: the database matches the spec.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OperationStatus {
+    /// Its ID in the API, which also shows its progress.
+    pub id: String,
+    pub kind: String,
+    /// Running, Succeeded, Failed or Canceled.
+    pub state: String,
+    /// Upload, Download or Cutover.
+    pub awaits: Option<String>,
+    /// The reason for a failure, or for a refused cutover.
+    pub problem: Option<String>,
+    #[serde(default)]
+    pub notes: Vec<String>,
+}
+
+impl From<api::Operation> for OperationStatus {
+    fn from(operation: api::Operation) -> OperationStatus {
+        OperationStatus {
+            id: operation.id.to_string(),
+            kind: operation.action.noun().to_owned(),
+            state: format!("{:?}", operation.state),
+            awaits: operation.awaits.map(|it| format!("{it:?}")),
+            problem: operation.problem.map(|problem| problem.message),
+            notes: operation.notes,
+        }
+    }
 }
 
 impl DatabaseStatus {

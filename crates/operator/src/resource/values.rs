@@ -170,6 +170,10 @@ pub fn postgres(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "integer", "minimum": PgMajor::ALL.first(), "maximum": PgMajor::ALL.last()})
 }
 
+pub fn object(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
+}
+
 pub fn cpu(_: &mut SchemaGenerator) -> Schema {
     let [min, max] = ["self.min", "self.max"].map(|bound| {
         format!("(type({bound}) == string ? quantity({bound}).asApproximateFloat() : double({bound}))")

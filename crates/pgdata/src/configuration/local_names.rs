@@ -1,6 +1,6 @@
 //! The parameters that describe a server's machine or role, and so never go to the volume.
 
-const NAMES: [&str; 31] = [
+const NAMES: [&str; 32] = [
     "cluster_name",
     "dynamic_shared_memory_type",
     "event_source",
@@ -15,6 +15,7 @@ const NAMES: [&str; 31] = [
     "pg_quorum.activity",
     "pg_quorum.admission",
     "pg_quorum.advertise_host",
+    "pg_quorum.agent_role",
     "pg_quorum.cache_size",
     "pg_quorum.companion_login",
     "pg_quorum.failover_priority",

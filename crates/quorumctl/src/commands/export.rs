@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::export::{ExportProgress, ExportRequest, Exported, IncompleteRelation, export_volume};
 use anyhow::{Context, Result};
 use clap::Args;
 use client::observe_volume;
+use operations::export::{ExportProgress, ExportRequest, Exported, IncompleteRelation, export_volume};
 use serde::Serialize;
 use types::Lsn;
 

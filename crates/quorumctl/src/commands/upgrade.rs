@@ -15,7 +15,7 @@ use super::compute::{DirectoryFlags, inheritance, new_directory};
 use super::follower::guards::{refuse_follower, warn_of_followers};
 use crate::invocation::Invocation;
 use crate::output::{ask, bytes, print_json, print_text};
-use crate::upgrade::{Effort, Programs, Upgrade};
+use operations::upgrade::{Effort, Programs, Upgrade, keep_workers_held_back};
 
 #[derive(Args, Debug)]
 pub struct UpgradeFlags {
@@ -132,12 +132,20 @@ async fn plan(
         .transpose()?
         .unwrap_or_else(VolumeId::random);
     directory.token = token.map(|token| token.path().to_owned());
+    let mut inheritance = inheritance(invocation, &flags.directory).await?;
+    if let Some(inheritance) = &mut inheritance {
+        keep_workers_held_back(
+            &mut inheritance.configuration,
+            directory.volume.facts.system_identifier,
+        );
+    }
     Ok(Upgrade {
+        progress: Box::new(|text| eprintln!("quorumctl: {text}")),
         old,
         old_programs,
         new_programs,
         directory,
-        inheritance: inheritance(invocation, &flags.directory).await?,
+        inheritance,
         name: flags.name.clone(),
         tablespaces: flags.tablespaces.as_ref().map(std::path::absolute).transpose()?,
         preload: flags.preload.clone(),
@@ -197,8 +205,7 @@ fn print(
         (false, false) => print_text(&format!(
             "Upgraded to PostgreSQL {} in {seconds:.0} s. The new volume is {}.\n\
              The old volume is unchanged. Keep its servers stopped, and delete it when you no longer need a way back.\n\
-             Review postgresql.conf and pg_hba.conf, then start the server: {} -D {} start\n\
-             Then collect statistics: vacuumdb --all --analyze-in-stages\n",
+             Review postgresql.conf and pg_hba.conf, then start the server: {} -D {} start\n",
             flags.to,
             new.volume.volume,
             upgrade.new_programs.directory.join("pg_ctl").display(),

@@ -209,7 +209,7 @@ pub async fn delete(invocation: &Invocation<'_>, delete: &Delete) -> Result<bool
         confirm(volume)?;
     }
     let observed = client::observe_volume(&config).await.ok();
-    let deleted = super::follower::delete_unhealed(&config, volume).await?;
+    let deleted = operations::follower::delete_unhealed(invocation.context(), &config, volume).await?;
     if let Some(source) = observed
         .as_ref()
         .and_then(|observed| observed.membership.source())

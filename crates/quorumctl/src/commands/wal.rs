@@ -1,15 +1,12 @@
 //! `quorumctl wal`: the volume's log as WAL segment files.
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use client::{observe_log_end, observe_volume, read_wal};
-use pgdata::Layout;
+use operations::wal_file::{fetch, remove_partial};
 use types::VolumeId;
 
 use super::archive::Source;
@@ -52,7 +49,10 @@ impl WalCommand {
 pub async fn run(invocation: &Invocation<'_>, command: &WalCommand) -> Result<bool> {
     match command {
         WalCommand::Fetch(wanted) if wanted.source.is_named() => fetch_archived(invocation, wanted).await,
-        WalCommand::Fetch(wanted) => fetch(invocation, wanted).await,
+        WalCommand::Fetch(wanted) => {
+            let warn = |text: &str| eprintln!("quorumctl: {text}");
+            fetch(invocation.config()?, &wanted.name, &wanted.path, &warn).await
+        }
     }
 }
 
@@ -69,54 +69,6 @@ async fn fetch_archived(invocation: &Invocation<'_>, wanted: &Fetch) -> Result<b
         .inspect_err(|_| remove_partial(&wanted.path))
         .with_context(|| format!("could not write {}", wanted.path.display()))?;
     Ok(true)
-}
-
-async fn fetch(invocation: &Invocation<'_>, wanted: &Fetch) -> Result<bool> {
-    let mut config = invocation.config()?;
-    // Each node is asked once: a server that has the file itself uses that only after this has failed.
-    config.transport.timeouts.quorum = Duration::ZERO;
-    let mut attachment = observe_volume(&config).await?;
-    let layout = Layout::new(Path::new(""), &attachment.facts);
-    let start = layout.wal_segment_start(&wanted.name);
-    if start.is_some_and(|start| attachment.vdl.bytes_since(start) < layout.wal_segment_bytes()) {
-        match observe_log_end(&config, attachment.clone()).await {
-            Ok(end) => {
-                if let Some(warning) = end.warning() {
-                    eprintln!("quorumctl: {warning}");
-                }
-                attachment = end.volume;
-            }
-            Err(error) => eprintln!("quorumctl: {error}"),
-        }
-    }
-    let Some(start) = start.filter(|start| *start < attachment.vdl) else {
-        eprintln!("quorumctl: the volume does not have the file {}", wanted.name);
-        return Ok(false);
-    };
-    let end = attachment.vdl.min(start + layout.wal_segment_bytes());
-    let mut wal = read_wal(&attachment, start, end, &config.transport)?;
-    let write = async {
-        let mut file = File::create(&wanted.path)?;
-        while let Some(chunk) = wal.next().await? {
-            file.write_all(&chunk.wal)?;
-        }
-        // A server accepts only complete files.
-        file.set_len(layout.wal_segment_bytes())?;
-        anyhow::Ok(())
-    };
-    let written = write.await;
-    if written.is_err() {
-        remove_partial(&wanted.path);
-    }
-    written.with_context(|| format!("could not copy {} to {}", wanted.name, wanted.path.display()))?;
-    Ok(true)
-}
-
-fn remove_partial(path: &Path) {
-    if path.symlink_metadata().is_ok_and(|file| file.is_file()) {
-        // The first error is the one to report.
-        drop(fs::remove_file(path));
-    }
 }
 
 /// Returns a `restore_command` that runs this program with the same connection to the nodes, for this volume.
@@ -160,7 +112,7 @@ mod tests {
     #[test]
     fn a_restore_command_connects_as_this_invocation_does() {
         let invocation = Invocation {
-            nodes: Some("a:1,b:1"),
+            nodes: Some("a:1,b:1".into()),
             volume: None,
             tls: Some(tls::TlsFiles {
                 authority: "/100%/ca.pem".into(),

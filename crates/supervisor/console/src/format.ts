@@ -9,14 +9,14 @@ const hundredths = new Intl.NumberFormat("en", { maximumFractionDigits: 2 });
 export const number = (value: number) =>
   (value >= 100 ? whole : value >= 10 ? tenths : hundredths).format(value);
 
-export function bytes(value: number | null) {
-  if (value === null) return DASH;
+export function bytes(value: number | null | undefined) {
+  if (value == null) return DASH;
   const power = Math.min(4, Math.floor(Math.log2(Math.max(value, 1)) / 10));
   return `${number(value / 1024 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 }
 
-export function duration(ms: number | null) {
-  if (ms === null) return DASH;
+export function duration(ms: number | null | undefined) {
+  if (ms == null) return DASH;
   if (ms < 1000) return `${number(ms)} ms`;
   if (ms < 60_000) return `${number(ms / 1000)} s`;
   const parts = Object.entries({

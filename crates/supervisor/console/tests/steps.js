@@ -226,6 +226,31 @@ await step("a restore in place shows its plan, keeps the URI, and is undone", as
   }
 });
 
+await step("a dump is downloaded, and imported as a new database", async () => {
+  await open("shop");
+  await follow("Settings");
+  await button("Export").click();
+  await see("is dumped", dialog);
+  await confirm("Export");
+  const [download] = await Promise.all([
+    page.waitForEvent("download"),
+    page.getByRole("button", { name: "Download the dump" }).click(),
+  ]);
+
+  await page.goto(url);
+  await button("Import").click();
+  await fill("Name", "copy");
+  await see("The new database copy", dialog);
+  await checkLayout("import");
+  await confirm("Import");
+  await page.getByLabel("File of pg_dump or pg_dumpall").setInputFiles(await download.path());
+  while ((await api("databases/copy")).lifecycle.operation.state === "running")
+    await page.waitForTimeout(100);
+  assert.equal(psql(await copyUri(), "TABLE t"), "2");
+  await api("databases/copy", "DELETE");
+  await open("staging");
+});
+
 await step("a protected database is not renamed", async () => {
   await page.reload();
   await follow("Settings");

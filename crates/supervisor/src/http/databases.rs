@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::{
-    Access, Adopt, Branch, Change, Create, Database, DatabaseDetails, Diagnosis, Failover, LifecycleChange,
-    Logs, Problem, Sample, Storage,
+    Access, Adopt, ArchivedDatabase, Branch, Change, CreateRequest, Database, DatabaseDetails, Diagnosis,
+    Failover, LifecycleChange, Logs, Problem, Sample, Storage,
 };
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
@@ -19,13 +19,14 @@ use super::extract::{Name, Object};
 use super::failure::{Answer, Failure};
 use crate::service::Service;
 
-type Changer = Extension<Arc<dyn Changes>>;
+pub(super) type Changer = Extension<Arc<dyn Changes>>;
 
 pub fn router() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(list, create))
         .routes(routes!(show, change, delete))
         .routes(routes!(change_lifecycle))
+        .routes(routes!(list_archived))
         .routes(routes!(adopt))
         .routes(routes!(branch))
         .routes(routes!(start))
@@ -49,11 +50,19 @@ async fn list(State(service): State<Service>) -> Answer<Vec<DatabaseDetails>> {
     ))
 }
 
+/// List the deleted and the lost databases that the archive has, the last one of each name.
+#[utoipa::path(get, path = "/v1/archived-databases",
+    responses((status = OK, body = Vec<ArchivedDatabase>), Failure))]
+async fn list_archived(State(service): State<Service>) -> Answer<Vec<ArchivedDatabase>> {
+    Ok(Json(service.list_archived().await?))
+}
+
 /// Create a database.
-#[utoipa::path(post, path = "/v1/databases", request_body = Create,
+#[utoipa::path(post, path = "/v1/databases", request_body = CreateRequest,
     responses((status = OK, body = Access), Failure))]
-async fn create(changes: Changer, Object(body): Object<Create>) -> Answer<Access> {
-    Ok(Json(changes.create(body).await?))
+async fn create(changes: Changer, Object(body): Object<CreateRequest>) -> Answer<Access> {
+    let (request, locale) = body.split();
+    Ok(Json(changes.create_with_locale(request, locale).await?))
 }
 
 /// Make an existing volume a database.
@@ -89,11 +98,12 @@ async fn change(
     responses((status = OK, body = Database), Failure))]
 async fn change_lifecycle(
     State(service): State<Service>,
+    changes: Changer,
     Name(name): Name,
     Object(body): Object<LifecycleChange>,
 ) -> Answer<DatabaseDetails> {
     Ok(Json(
-        service.details(service.change_lifecycle(&name, body).await?),
+        service.details(changes.change_lifecycle(&service, &name, body).await?),
     ))
 }
 

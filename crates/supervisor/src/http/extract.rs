@@ -14,6 +14,7 @@ use utoipa::IntoParams;
 use super::failure::Failure;
 
 pub const MAX_BODY_BYTES: usize = 1 << 20;
+const _: () = assert!(api::Dump::PART_BYTES <= MAX_BODY_BYTES);
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REASON_CHARACTERS: usize = 400;
 
@@ -57,7 +58,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Object<T> {
     }
 }
 
-async fn read_body(request: Request) -> Result<Bytes, Failure> {
+pub async fn read_body(request: Request) -> Result<Bytes, Failure> {
     let too_large = || {
         let message = format!("invalid body: expected at most {MAX_BODY_BYTES} bytes");
         Failure(StatusCode::PAYLOAD_TOO_LARGE, Problem::invalid(message))

@@ -9,6 +9,7 @@ use agent::messages::Credentials;
 use anyhow::{Context, Result, ensure};
 use api::{DatabaseName, KeyPair, NodeCredentials, Route, Routes};
 use operations::authority::{Issued, Subject, sign_certificate, sign_token};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
 use tls::Certificate;
 use token::{Claims, Role};
@@ -179,6 +180,39 @@ impl Keys {
     /// Whether [`Keys::sign_volume`] has made this UUID for the name, with any source.
     pub(crate) fn has_signed(&self, volume: VolumeId, name: &DatabaseName) -> bool {
         self.sign_volume(volume, name, "").0.as_bytes()[NAME_TAG] == volume.0.as_bytes()[NAME_TAG]
+    }
+
+    /// Encrypts the one secret of an operation.
+    pub(crate) fn seal(&self, operation: Uuid, text: &str) -> String {
+        let (mut nonce, mut bytes) = ([0; NONCE_LEN], text.as_bytes().to_vec());
+        // A request may repeat an ID with another password.
+        nonce.copy_from_slice(&digest(&SHA256, Uuid::new_v4().as_bytes()).as_ref()[..NONCE_LEN]);
+        self.sealing_key(operation)
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
+            .expect("the text is short");
+        hex::encode([&nonce[..], &bytes].concat())
+    }
+
+    pub(crate) fn unseal(&self, operation: Uuid, sealed: &str) -> Result<String> {
+        let open = || {
+            let mut bytes = hex::decode(sealed).ok()?;
+            let (nonce, bytes) = bytes.split_at_mut_checked(NONCE_LEN)?;
+            let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
+            let text = self
+                .sealing_key(operation)
+                .open_in_place(nonce, Aad::empty(), bytes)
+                .ok()?;
+            String::from_utf8(text.to_vec()).ok()
+        };
+        open().context("cannot decrypt the password of the operation")
+    }
+
+    fn sealing_key(&self, operation: Uuid) -> LessSafeKey {
+        let key = digest(
+            &SHA256,
+            self.secret.derive(&format!("operation {operation}")).as_bytes(),
+        );
+        LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key.as_ref()).expect("both have 32 bytes"))
     }
 
     /// Identifies the secret without revealing it.

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use api::{Policy, Problem};
 use parking_lot::Mutex;
 use rustix::process::Signal;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -156,18 +157,25 @@ impl Compute {
         outcome.ok()
     }
 
-    pub async fn call(&self, request: &Request, limit: Duration) -> Reply {
+    pub async fn exchange<T: DeserializeOwned>(
+        &self,
+        request: &impl Serialize,
+        limit: Duration,
+    ) -> Result<T, Problem> {
         let exchange = async {
             let mut stream = self.home.connect().await?;
             send(&mut stream, request).await?;
-            receive::<Reply>(&mut stream).await
+            receive::<Result<T, Problem>>(&mut stream).await
         };
         let reply = timeout(limit, exchange)
             .await
             .unwrap_or_else(|elapsed| Err(elapsed.into()));
-        let report = reply.map_err(|error| {
-            Problem::unavailable(format!("the compute's agent does not answer: {error}"))
-        })??;
+        reply
+            .map_err(|error| Problem::unavailable(format!("the compute's agent does not answer: {error}")))?
+    }
+
+    pub async fn call(&self, request: &Request, limit: Duration) -> Reply {
+        let report: Report = self.exchange(request, limit).await?;
         let mut seen = self.seen.lock();
         if seen.report.phase != Phase::Ended {
             (seen.report, seen.at, seen.missed_reports) = (report.clone(), Instant::now(), 0);

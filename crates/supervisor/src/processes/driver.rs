@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use agent::jobs::messages::{JobReply, JobRequest};
 use agent::messages::{Alteration, Order, Report, Spec, StartAs};
 use agent::protocol::{ALTER_TIMEOUT, ORDER_TIMEOUT, Placement, Request};
 use anyhow::{Context, ensure};
@@ -28,6 +29,7 @@ use crate::driver::Driver;
 pub struct Options {
     pub data_dir: PathBuf,
     pub agent: PathBuf,
+    /// Not used.
     pub quorumctl: PathBuf,
     /// The computes' account, if the supervisor is root.
     pub user: String,
@@ -81,13 +83,12 @@ impl Processes {
     ///
     /// # Errors
     /// The account, a program, the address or the directory cannot be used, or the account can read a secret.
-    pub fn new(mut options: Options) -> anyhow::Result<Processes> {
+    pub fn new(options: Options) -> anyhow::Result<Processes> {
         let (files, account) = (Files::new(&options.data_dir)?, Account::find(&options.user)?);
         create_passage(&options.data_dir)?;
         create_passage(files.root())?;
         check(&options, &account)?;
         let bin = files.root().join("bin");
-        options.quorumctl = account.provide(&options.quorumctl, &bin)?;
         let launcher = Launcher {
             agent: account.provide(&options.agent, &bin)?,
             account,
@@ -214,6 +215,18 @@ impl Driver for Processes {
         Ok(alteration.pending_in(compute.call(&request, ALTER_TIMEOUT).await?))
     }
 
+    async fn job(&self, volume: VolumeId, slot: u32, request: JobRequest) -> JobReply {
+        self.0
+            .compute(volume, slot)?
+            .exchange(&request, ORDER_TIMEOUT)
+            .await
+    }
+
+    fn bin_directory(&self, major: PgMajor) -> PathBuf {
+        let found = self.0.installations.iter().find(|found| found.major == major);
+        found.map(|found| found.bin_directory.clone()).unwrap_or_default()
+    }
+
     async fn logs(&self, volume: VolumeId, lines: usize) -> Result<Vec<String>, Problem> {
         let files = self.0.files.clone();
         tokio::task::spawn_blocking(move || files.read_log(volume, lines))
@@ -337,7 +350,7 @@ impl Machine {
         self.launcher.account.create_directory(&log_directory)?;
         Ok(Placement {
             bin_directory: installation.bin_directory.clone(),
-            quorumctl: self.options.quorumctl.clone(),
+            quorumctl: PathBuf::new(),
             account: self.launcher.account.name.clone(),
             host: self.options.host.clone(),
             port: self.reserve_port()?,

@@ -116,6 +116,7 @@ impl Service {
                 lifecycle = Lifecycle {
                     has_app_role: own.password_generation > 0 || kept.has_app_role,
                     pending: None,
+                    helper: None,
                     ..kept
                 };
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use agent::jobs::messages::Job;
 use agent::messages::{Alteration, Phase};
 use api::{Access, Change, DatabaseName, Failover, Problem};
 use quorum::succession::{ServerReport, ServerState};
@@ -19,7 +20,7 @@ pub(super) fn require_complete(record: &Record) -> Result<(), Problem> {
     match record.stage {
         Stage::Creating => Err(conflict(
             record,
-            "is not complete: repeat the command that creates it, or delete it",
+            "is not complete: if `quorumctl database wait` shows no operation for it, repeat the command that creates it, or delete it",
         )),
         Stage::Deleting => Err(conflict(record, "is being deleted")),
         Stage::Ready | Stage::Stopped => Ok(()),
@@ -231,6 +232,10 @@ impl Service {
             service
                 .set_password(&database, record.password_generation + 1)
                 .await?;
+            // The agent of an earlier release does not know this job.
+            if let Err(problem) = service.poll_job(&database, Job::RestoreRights, |_| false).await {
+                tracing::warn!(database = %name, %problem, "cannot make the URI's role a superuser");
+            }
             Ok(service.access_of(&database.record()))
         })
         .await

@@ -126,7 +126,8 @@ impl Control<'_> {
         let is_follower = self.parts.volumes.source(database.volume).is_some();
         self.mark_pending_restarts(&mut computes, is_follower);
         // In this order, because a creation ends its demand after it has changed the record.
-        let (is_wanted, record) = (database.writer_demand.exists(), database.record());
+        let is_wanted = database.writer_demand.exists() || self.parts.volumes.is_working(database.volume);
+        let record = database.record();
         // A pod may need longer for its image than one attempt waits.
         let is_pursued = is_wanted || record.binding.owner.is_some();
         let situation = Situation {

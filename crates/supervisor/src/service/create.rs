@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::messages::{APP, Alteration};
-use api::{Access, Branch, Create, DatabaseName, Origin, Policy, PolicyChange, Problem};
+use api::{Access, Branch, Create, DatabaseName, Locale, Origin, Policy, PolicyChange, Problem};
 use quorum::succession::ServerReport;
 use types::{PgMajor, VolumeId};
 
@@ -36,7 +36,7 @@ pub(super) fn new_record(name: DatabaseName, postgres: PgMajor, policy: Policy) 
     }
 }
 
-fn managed_policy(base: Policy, change: &PolicyChange) -> Result<Policy, Problem> {
+pub(super) fn managed_policy(base: Policy, change: &PolicyChange) -> Result<Policy, Problem> {
     if change.is_managed == Some(false) {
         return Err(Problem::invalid("a new database is always managed"));
     }
@@ -83,6 +83,17 @@ impl Service {
 
     /// Creates a database that belongs to a resource from its first record on.
     pub async fn create_for(&self, binding: Binding, request: Create) -> Result<Access, Problem> {
+        self.create_with_locale(binding, request, Locale::default()).await
+    }
+
+    #[doc(hidden)]
+    pub async fn create_with_locale(
+        &self,
+        binding: Binding,
+        request: Create,
+        locale: Locale,
+    ) -> Result<Access, Problem> {
+        locale.check()?;
         let policy = managed_policy(Policy::default(), &request.policy)?;
         check_quota(request.quota_bytes)?;
         let shares = WantedShares::parse(request.shares, request.without_archive)?;
@@ -93,6 +104,8 @@ impl Service {
                 record.origin.is_none()
                     && record.password_generation > 0
                     && (request.postgres.is_none() || record.postgres == postgres)
+                    && (locale.is_default()
+                        || service.parts.volumes.lifecycle(record.volume).locale == locale)
             };
             service.release_name(&name).await?;
             let database = match service.repeated(&name, request.policy, is_same)? {
@@ -107,10 +120,24 @@ impl Service {
                         binding,
                         ..new_record(name, postgres, policy)
                     };
-                    service.insert(service.parts.volumes.create_with_shares(record, shares).await?)
+                    service.refuse_lost_name(&record.name).await?;
+                    service.insert(
+                        service
+                            .parts
+                            .volumes
+                            .create_with_locale(record, shares, locale.clone())
+                            .await?,
+                    )
                 }
             };
-            service.finish_creation(&database, request.quota_bytes).await
+            match service.finish_creation(&database, request.quota_bytes).await {
+                // No repetition could succeed, and a corrected request would be refused.
+                Err(problem) if !locale.is_default() && problem.message.contains("initdb has failed") => {
+                    service.delete_in_turn(&database).await?;
+                    Err(Problem::invalid(format!("invalid locale or encoding: {problem}")))
+                }
+                outcome => outcome,
+            }
         })
         .await
     }
@@ -248,14 +275,16 @@ impl Service {
         })
     }
 
-    /// Retires the database of this name if a tool has deleted its volume since the last survey. The caller has the name's turn.
+    /// Retires the database of this name if a tool has deleted its volume since the last survey, or if it is the placeholder of an
+    /// operation that has ended. The caller has the name's turn.
     pub(super) async fn release_name(&self, name: &DatabaseName) -> Result<(), Problem> {
-        if let Some(known) = self.get(name)
-            && self.parts.volumes.is_gone(known.volume).await
-        {
-            self.retire(&known).await?;
+        match self.get(name) {
+            Some(known) if self.parts.volumes.is_gone(known.volume).await => self.retire(&known).await,
+            Some(known) if self.parts.volumes.lifecycle(known.volume).is_placeholder => {
+                self.delete_in_turn(&known).await
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Returns the database that an equal request has begun or made.
@@ -272,9 +301,7 @@ impl Service {
         let obstacle = match record.stage {
             Stage::Deleting => "is being deleted",
             Stage::Stopped => "exists, and is stopped",
-            _ if !is_same(&record) => {
-                "exists, and has another origin, time or version: see `quorumctl database show`"
-            }
+            _ if !is_same(&record) => "exists, and has another origin, time, version or locale",
             _ if record.policy.clone().with(policy)? != record.policy => "exists, and has another policy",
             Stage::Creating | Stage::Ready => return Ok(Some(database)),
         };
@@ -288,6 +315,13 @@ impl Service {
     ) -> Result<Access, Problem> {
         let record = database.record();
         if record.stage == Stage::Creating {
+            let lifecycle = self.parts.volumes.lifecycle(record.volume);
+            if lifecycle.is_placeholder || lifecycle.helper.is_some() {
+                return Err(Problem::conflict(format!(
+                    "database {} belongs to an operation, and has no data yet",
+                    record.name
+                )));
+            }
             let _demand = database.writer_demand.add();
             if let Some(quota_bytes) = quota_bytes {
                 // CREATE DATABASE fails above a quota. So a new cluster gets its quota afterwards, and a branch replaces its original's before.

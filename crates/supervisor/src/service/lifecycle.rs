@@ -9,7 +9,7 @@ use super::Service;
 use super::change::require_complete;
 use super::database::Database;
 use super::meter::now_ms;
-use crate::lifecycle::Lifecycle;
+use crate::lifecycle::{Content, Lifecycle, Relative};
 use crate::record::{Record, Stage};
 
 const MAX_PERIOD_MS: u64 = 3650 * 86_400_000;
@@ -23,19 +23,39 @@ pub(super) fn check_period(period_ms: Option<u64>) -> Result<(), Problem> {
 
 impl Service {
     pub(crate) fn details(&self, database: api::Database) -> DatabaseDetails {
-        let lifecycle = self.parts.volumes.lifecycle(VolumeId(database.volume));
-        DatabaseDetails {
-            lifecycle: api::Lifecycle {
-                operation: self.operation_of(&database.name, &lifecycle),
-                is_protected: lifecycle.is_protected,
-                expires_at_ms: lifecycle.expires_at_ms,
-                former_state: lifecycle.former_state,
-            },
-            database,
+        let lifecycle = self.lifecycle(&database.name, VolumeId(database.volume));
+        DatabaseDetails { lifecycle, database }
+    }
+
+    #[doc(hidden)]
+    pub fn lifecycle(&self, name: &DatabaseName, volume: VolumeId) -> api::Lifecycle {
+        let lifecycle = self.parts.volumes.lifecycle(volume);
+        api::Lifecycle {
+            operation: self.operation_of(name, &lifecycle),
+            is_protected: lifecycle.is_protected,
+            is_placeholder: lifecycle.is_placeholder,
+            expires_at_ms: lifecycle.expires_at_ms,
+            former_state: lifecycle.former_state,
         }
     }
 
-    pub(crate) async fn change_lifecycle(
+    /// Returns the value of a resource's field that was last acted on.
+    #[doc(hidden)]
+    pub fn last_request(&self, record: &Record, field: &str) -> Option<String> {
+        self.parts.volumes.lifecycle(record.volume).requests.remove(field)
+    }
+
+    /// Saves that this value of a resource's field needs no operation.
+    #[doc(hidden)]
+    pub async fn skip_request(&self, record: &Record, field: &str, value: String) -> Result<(), Problem> {
+        let skip = |_: &mut Record, lifecycle: &mut Lifecycle| {
+            drop(lifecycle.requests.insert(field.to_owned(), value))
+        };
+        self.parts.volumes.amend(record.clone(), skip).await.map(drop)
+    }
+
+    #[doc(hidden)]
+    pub async fn change_lifecycle(
         &self,
         name: &DatabaseName,
         change: LifecycleChange,
@@ -79,8 +99,12 @@ impl Service {
         self.require_unprotected(record)?;
         self.refuse_during_operation(&record.name)?;
         for (other, pending) in self.parts.volumes.pending() {
-            if let Some(replacement) = pending.replacement()
-                && (replacement.source == record.volume || replacement.next_name == record.name)
+            let is_source =
+                matches!(pending.content(), Some(Content::Copy { source, .. }) if *source == record.volume);
+            if is_source
+                || Relative::HELPERS
+                    .iter()
+                    .any(|helper| helper.of(&other) == record.name)
             {
                 return self.refuse_during_operation(&other.name);
             }
@@ -90,7 +114,8 @@ impl Service {
 
     #[doc(hidden)]
     pub fn is_protected(&self, record: &Record) -> bool {
-        self.parts.volumes.lifecycle(record.volume).is_protected
+        let lifecycle = self.parts.volumes.lifecycle(record.volume);
+        lifecycle.is_protected && !lifecycle.is_placeholder
     }
 
     pub(super) fn require_unprotected(&self, record: &Record) -> Result<(), Problem> {
@@ -112,7 +137,7 @@ impl Service {
                 former.of
             ))),
             None if lifecycle.withholds_servers() => Err(Problem::unavailable(format!(
-                "database {name} is changing its volume or its name"
+                "database {name} is changing its volume, its version or its name"
             ))),
             None => Ok(()),
         }

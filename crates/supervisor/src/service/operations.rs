@@ -1,128 +1,164 @@
-//! Starts, continues and cancels operations.
+//! Plans, starts, shows and cancels operations.
 //!
-//! An operation is saved in its database's record before it has any effect, and each attempt begins from that record. So the next
-//! supervisor continues it, even without this one's directory. Until it is committed, it can fail or be canceled, and the database
-//! serves as before. After that, it is repeated until it succeeds.
+//! An operation is saved in its database's record before it has any effect. One that creates a database is saved in a placeholder.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
-
-use api::{Action, DatabaseName, Operation, OperationState, Plan, Problem, ProblemKind, StartOperation};
-use parking_lot::Mutex;
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
-use types::VolumeId;
+use api::{
+    Action, DatabaseName, Operation, OperationState, Password, Plan, Problem, StartOperation, split_password,
+};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::Service;
 use super::change::require_complete;
 use super::database::OPERATION_TIMEOUT;
 use super::meter::now_ms;
-use crate::lifecycle::{Lifecycle, Pending, Replacement, Work};
+use crate::lifecycle::{Lifecycle, Pending, Relative, Work};
 use crate::record::Record;
-use crate::volumes::{Progress, resolve_time};
+use crate::volumes::{Source, resolve_time};
 
-/// How often to try an operation that is not committed, and how long to pause between two attempts.
-const MAX_ATTEMPTS: u32 = 5;
-const PAUSE: Duration = Duration::from_secs(2);
-
-/// The operations for which this supervisor has a task.
-#[derive(Default)]
-pub(super) struct Runs(Mutex<BTreeMap<Uuid, Arc<Run>>>);
-
-#[derive(Default)]
-pub(super) struct Run {
-    pub progress: Progress,
-    is_canceled: watch::Sender<bool>,
-    has_ended: watch::Sender<bool>,
+/// An operation that has been checked.
+pub(super) struct Planned {
+    pub effects: Vec<String>,
+    pub needs_confirmation: bool,
+    pub work: Work,
+    /// The placeholder, if the name is free.
+    pub new: Option<(Record, Lifecycle)>,
 }
 
-impl Run {
-    pub async fn unless_canceled<T>(
-        &self,
-        work: impl Future<Output = Result<T, Problem>>,
-    ) -> Result<T, Problem> {
-        let mut is_canceled = self.is_canceled.subscribe();
-        tokio::select! {
-            biased;
-            _ = is_canceled.wait_for(|is_canceled| *is_canceled) => Err(Problem::conflict("canceled")),
-            outcome = work => outcome,
+impl Planned {
+    pub fn harmless(work: Work, effects: Vec<String>) -> Planned {
+        Planned {
+            effects,
+            needs_confirmation: false,
+            work,
+            new: None,
         }
     }
 }
 
-/// An operation that has been checked.
-pub(super) struct Planned {
-    pub plan: Plan,
-    pub work: Work,
-}
-
-pub(super) fn ended(operation: &Operation, state: OperationState, problem: Option<Problem>) -> Operation {
-    Operation {
-        state,
-        ended_at_ms: Some(now_ms()),
-        problem,
-        ..operation.clone()
+/// Returns the one form of an action, with an absolute time and without its password, and that password.
+fn resolved(name: &DatabaseName, mut action: Action) -> Result<(Action, Option<Password>), Problem> {
+    let take_password = |uri: &mut Option<String>, given: &mut Option<Password>| {
+        let (bare, found) = uri.as_deref().map(split_password).transpose()?.unzip();
+        *uri = bare;
+        match found.flatten().or(given.take()) {
+            Some(Password(text)) if text.len() > 4000 || text.contains(['\n', '\r', '\0']) => Err(
+                Problem::invalid("invalid password: expected one line of at most 4000 bytes"),
+            ),
+            password => Ok(password),
+        }
+    };
+    let mut password = None;
+    match &mut action {
+        Action::Restore(restore) => {
+            restore.time = restore.time.as_deref().map(resolve_time).transpose()?;
+            restore.from.take_if(|from| from == name);
+        }
+        Action::Undelete(undelete) => {
+            undelete.time = undelete.time.as_deref().map(resolve_time).transpose()?
+        }
+        Action::Import(import) => password = take_password(&mut import.from, &mut import.password)?,
+        Action::Export(export) => password = take_password(&mut export.to, &mut export.password)?,
+        _ => {}
     }
-}
-
-/// Returns the one form of an action, with an absolute time.
-fn resolved(name: &DatabaseName, mut action: Action) -> Result<Action, Problem> {
-    if let Action::Restore(restore) = &mut action {
-        restore.time = restore.time.as_deref().map(resolve_time).transpose()?;
-        restore.from.take_if(|from| from == name);
-    }
-    Ok(action)
+    Ok((action, password))
 }
 
 impl Service {
     /// Checks an operation, and changes nothing.
     pub(crate) async fn plan(&self, name: &DatabaseName, action: Action) -> Result<Plan, Problem> {
-        let (record, action) = (self.find(name).await?.record(), resolved(name, action)?);
-        if self.repeated_operation(name, None, &action)?.is_some() {
-            let effects = vec![format!("This {} has already begun.", action.noun())];
-            return Ok(Plan { action, effects });
-        }
-        Ok(self.check_action(&record, action).await?.plan)
+        let (action, _) = resolved(name, action)?;
+        self.load().await?;
+        let (effects, needs_confirmation) = match self.repeated_operation(name, None, &action)? {
+            Some(_) => (vec![format!("This {} has already begun.", action.noun())], false),
+            None => self
+                .check_action(name, &action)
+                .await
+                .map(|it| (it.effects, it.needs_confirmation))?,
+        };
+        Ok(Plan {
+            action,
+            effects,
+            needs_confirmation,
+        })
     }
 
-    pub(crate) async fn start_operation(
+    #[doc(hidden)]
+    pub async fn start_operation(
+        &self,
+        name: &DatabaseName,
+        request: StartOperation,
+    ) -> Result<Operation, Problem> {
+        self.start_requested(name, request, None).await
+    }
+
+    /// Saves with the operation that a field of a resource with this value has asked for it.
+    #[doc(hidden)]
+    pub async fn start_requested(
         &self,
         name: &DatabaseName,
         StartOperation { id, action }: StartOperation,
+        request: Option<(String, String)>,
     ) -> Result<Operation, Problem> {
-        let action = resolved(name, action)?;
+        let (action, password) = resolved(name, action)?;
         self.load().await?;
         // The runner has the name's turn at times, and a rename takes the name away.
         if let Some(known) = self.repeated_operation(name, id, &action)? {
             return Ok(known);
         }
         self.in_turn(name, move |service, name| async move {
-            let database = service.find(&name).await?;
+            let volumes = &service.parts.volumes;
             // An earlier request may have failed, and still have saved the operation.
-            service.parts.volumes.current_record(database.volume).await?;
+            if !matches!(action, Action::Rebuild(_)) {
+                volumes.discover().await?;
+            }
             if let Some(known) = service.repeated_operation(&name, id, &action)? {
                 return Ok(known);
             }
-            let Planned { plan, work } = service.check_action(&database.record(), action).await?;
+            let Planned { work, new, .. } = service.check_action(&name, &action).await?;
             let operation = Operation {
                 id: id.unwrap_or_else(Uuid::new_v4),
-                database: name,
-                action: plan.action,
+                database: name.clone(),
+                action,
                 state: OperationState::Running,
                 started_at_ms: now_ms(),
                 ended_at_ms: None,
                 progress: None,
+                awaits: None,
+                dump: None,
+                notes: Vec::new(),
                 problem: None,
                 former_state: None,
             };
+            if work == Work::Rebuild {
+                service.start_rebuild(service.find(&name).await?.volume, operation.clone());
+                return Ok(operation);
+            }
             let pending = Pending {
                 operation: operation.clone(),
                 work,
+                sealed_password: password.map(|it| service.parts.keys.seal(operation.id, &it.0)),
+                outcome: None,
             };
-            let begin = |_: &mut Record, lifecycle: &mut Lifecycle| lifecycle.pending = Some(pending);
-            service.update_all(&database, begin).await?;
+            let begin = |lifecycle: &mut Lifecycle| {
+                lifecycle.pending = Some(pending);
+                lifecycle.requests.extend(request);
+            };
+            if let Some((record, mut lifecycle)) = new {
+                service.release_name(&name).await?;
+                lifecycle.is_placeholder = true;
+                begin(&mut lifecycle);
+                service.insert(
+                    volumes
+                        .establish(record, lifecycle, Source::Scratch, None)
+                        .await?,
+                );
+            } else {
+                let database = service.find(&name).await?;
+                service
+                    .update_all(&database, |_, lifecycle| begin(lifecycle))
+                    .await?;
+            }
             service.resume_operations();
             Ok(operation)
         })
@@ -139,13 +175,11 @@ impl Service {
     }
 
     /// Returns when the operation has ended. It succeeds all the same if it is committed.
-    pub(crate) async fn cancel_operation(&self, id: Uuid) -> Result<Operation, Problem> {
+    #[doc(hidden)]
+    pub async fn cancel_operation(&self, id: Uuid) -> Result<Operation, Problem> {
         self.discover().await?;
-        let run = self.runs.0.lock().get(&id).cloned();
-        if let Some(run) = run {
-            run.is_canceled.send_replace(true);
-            let mut has_ended = run.has_ended.subscribe();
-            drop(timeout(OPERATION_TIMEOUT, has_ended.wait_for(|has_ended| *has_ended)).await);
+        if let Some(run) = self.runs.get(id) {
+            drop(timeout(OPERATION_TIMEOUT, run.cancel()).await);
         }
         let operation = self.operation(id).await?;
         let noun = operation.action.noun();
@@ -161,53 +195,64 @@ impl Service {
 
     /// Returns a database's running operation, or else its last one.
     pub(super) fn operation_of(&self, name: &DatabaseName, lifecycle: &Lifecycle) -> Option<Operation> {
-        match self.pending_for(name) {
-            Some(pending) => Some(self.with_progress(pending.operation)),
-            None => lifecycle.last_operation.clone(),
-        }
+        let saved = self.pending_for(name).map(|pending| pending.operation);
+        let all = saved
+            .or(lifecycle.last_operation.clone())
+            .into_iter()
+            .chain(self.runs.rebuild_of(name));
+        let latest = all.max_by_key(|it| (it.state == OperationState::Running, it.started_at_ms));
+        latest.map(|operation| self.runs.with_progress(operation))
     }
 
     pub(super) fn refuse_during_operation(&self, name: &DatabaseName) -> Result<(), Problem> {
         match self.pending_for(name) {
             Some(pending) => Err(Problem::conflict(format!(
-                "a {} of database {name} is running: see `quorumctl database wait {name}` or `cancel {name}`",
+                "the {} of database {name} is running: see `quorumctl database wait {name}` or `cancel {name}`",
                 pending.operation.action.noun()
             ))),
             None => Ok(()),
         }
     }
 
-    /// Starts a task for each saved operation that has none. The records must have come from the nodes.
-    pub(super) fn resume_operations(&self) {
-        // With the lock, an operation cannot end between these two looks.
-        let mut runs = self.runs.0.lock();
-        for (record, pending) in self.parts.volumes.pending() {
-            let id = pending.operation.id;
-            runs.entry(id).or_insert_with(|| {
-                let run = Arc::new(Run::default());
-                tokio::spawn(self.clone().drive(record.volume, id, Arc::clone(&run)));
-                run
-            });
+    async fn check_action(&self, name: &DatabaseName, action: &Action) -> Result<Planned, Problem> {
+        if matches!(action, Action::Rebuild(_)) {
+            return self.plan_rebuild(&self.find(name).await?.record()).await;
         }
-    }
-
-    /// Saves the end of an operation that has changed nothing.
-    pub(super) async fn give_up(&self, record: Record, ended: Operation) -> Result<(), Problem> {
-        let end = |_: &mut Record, lifecycle: &mut Lifecycle| {
-            (lifecycle.pending, lifecycle.last_operation) = (None, Some(ended));
-        };
-        self.parts.volumes.amend(record, end).await.map(drop)
-    }
-
-    async fn check_action(&self, record: &Record, action: Action) -> Result<Planned, Problem> {
+        self.refuse_during_operation(name)?;
+        let lifecycle = |record: &Record| self.parts.volumes.lifecycle(record.volume);
+        let existing = self
+            .get(name)
+            .map(|it| it.record())
+            .filter(|it| !lifecycle(it).is_placeholder);
+        match (action, &existing) {
+            (Action::Import(import), None) => return self.plan_new_import(name, import).await,
+            (Action::Undelete(undelete), None) => return self.plan_undelete(name, undelete).await,
+            (Action::Follow(follow), None) => return self.plan_follow(name, follow).await,
+            _ => {}
+        }
+        let record = &self.find(name).await?.record();
         require_complete(record)?;
-        self.refuse_during_operation(&record.name)?;
-        self.require_serving(record)?;
-        self.require_unprotected(record)?;
+        // A mere volume of such a name may be the rest of an earlier attempt, which the next one removes.
+        for helper in Relative::HELPERS {
+            self.require_unknown(&helper.of(record))?;
+        }
+        if !matches!(action, Action::Export(_) | Action::Drill(_)) {
+            self.require_serving(record)?;
+        }
         match action {
             Action::Restore(restore) => self.plan_restore(record, restore).await,
             Action::Reset(reset) => self.plan_reset(record, reset).await,
             Action::Rename(rename) => self.plan_rename(record, rename).await,
+            Action::Import(import) => self.plan_import(record, import).await,
+            Action::Export(export) => self.plan_export(record, export),
+            Action::Upgrade(upgrade) => self.plan_upgrade(record, upgrade).await,
+            Action::Drill(_) => self.plan_drill(record).await,
+            Action::Switchover(_) => self.plan_switchover(record).await,
+            Action::Promote(_) => self.plan_promotion(record).await,
+            Action::Rejoin(rejoin) => self.plan_rejoin(record, rejoin).await,
+            Action::Undelete(_) | Action::Follow(_) | Action::Rebuild(_) => {
+                Err(Problem::conflict(format!("database {name} already exists")))
+            }
         }
     }
 
@@ -225,10 +270,12 @@ impl Service {
                 known.action.noun(),
                 known.database
             ))),
-            None => Ok(self
-                .pending_for(name)
-                .filter(|pending| pending.operation.action == *action)
-                .map(|pending| self.with_progress(pending.operation))),
+            None => {
+                let saved = self.pending_for(name).map(|pending| pending.operation);
+                let mut all = saved.into_iter().chain(self.runs.rebuild_of(name));
+                let running = all.find(|it| it.state == OperationState::Running && it.action == *action);
+                Ok(running.map(|operation| self.runs.with_progress(operation)))
+            }
         }
     }
 
@@ -239,89 +286,24 @@ impl Service {
     }
 
     fn known_operation(&self, id: Uuid) -> Option<Operation> {
-        self.parts
-            .volumes
-            .operation(id)
-            .map(|operation| self.with_progress(operation))
+        let operation = self.parts.volumes.operation(id).or_else(|| self.runs.rebuild(id));
+        operation.map(|operation| self.runs.with_progress(operation))
     }
 
-    fn with_progress(&self, operation: Operation) -> Operation {
-        let run = self.runs.0.lock().get(&operation.id).cloned();
-        let run = run.filter(|_| operation.state == OperationState::Running);
-        Operation {
-            progress: run.and_then(|run| run.progress.get()),
-            ..operation
-        }
+    /// Returns a running operation's record and state.
+    pub(super) async fn running_operation(&self, id: Uuid) -> Result<(Record, Pending), Problem> {
+        let operation = self.operation(id).await?;
+        let mut all = self.parts.volumes.pending().into_iter();
+        all.find(|(_, pending)| pending.operation.id == id && pending.outcome.is_none())
+            .ok_or_else(|| Problem::conflict(format!("the {} has ended", operation.action.noun())))
     }
 
-    async fn drive(self, volume: VolumeId, id: Uuid, run: Arc<Run>) {
-        let saved = || {
-            let mut all = self.parts.volumes.pending().into_iter();
-            all.find(|(record, pending)| record.volume == volume && pending.operation.id == id)
-        };
-        let (mut attempts, mut fatal) = (0, None);
-        while let Some((record, pending)) = saved() {
-            let (name, noun) = (record.name.clone(), pending.operation.action.noun());
-            let is_canceled = *run.is_canceled.borrow();
-            let attempt = async {
-                match (&pending.work, fatal.clone()) {
-                    (Work::Rename { to }, _) => self.rename(&run, record, &pending.operation, to).await,
-                    (
-                        Work::Replace(Replacement {
-                            outcome: Some(outcome),
-                            next_name,
-                            ..
-                        }),
-                        _,
-                    ) => self.abandon_replacement(&run, record, outcome, next_name).await,
-                    (Work::Replace(_), problem)
-                        if !pending.is_committed() && (is_canceled || problem.is_some()) =>
-                    {
-                        let outcome = match is_canceled {
-                            true => ended(&pending.operation, OperationState::Canceled, None),
-                            false => ended(&pending.operation, OperationState::Failed, problem),
-                        };
-                        let decide = |_: &mut Record, lifecycle: &mut Lifecycle| {
-                            if let Some(undecided) = lifecycle.undecided_replacement() {
-                                undecided.outcome = Some(Box::new(outcome));
-                            }
-                        };
-                        self.parts.volumes.amend(record, decide).await.map(drop)
-                    }
-                    (Work::Replace(replacement), _) => {
-                        self.replace(&run, record, &pending.operation, replacement).await
-                    }
-                }
-            };
-            let Err(problem) = run.progress.scope(attempt).await else {
-                continue;
-            };
-            attempts += 1;
-            if !is_canceled && *run.is_canceled.borrow() {
-                continue;
-            }
-            tracing::warn!(database = %name, problem = ?problem.message, "an attempt at the {noun} has failed");
-            if fatal.is_none() && (problem.kind != ProblemKind::Unavailable || attempts >= MAX_ATTEMPTS) {
-                fatal = Some(problem);
-            } else {
-                run.progress.set(format!("trying again: {problem}"));
-                sleep(PAUSE).await;
-            }
-        }
-        self.follow_volumes();
-        if let Some(database) = self.of_volume(volume) {
-            database.changed.notify_one();
-        }
-        if let Some(Operation {
-            database,
-            action,
-            state,
-            ..
-        }) = self.parts.volumes.operation(id)
-        {
-            tracing::info!(%database, ?state, "the {} has ended", action.noun());
-        }
-        self.runs.0.lock().remove(&id);
-        run.has_ended.send_replace(true);
+    fn start_rebuild(&self, volume: types::VolumeId, operation: Operation) {
+        let (service, run) = (self.clone(), self.runs.add_rebuild(operation.clone()));
+        tokio::spawn(async move {
+            let rebuilding = run.unless_canceled(service.parts.volumes.rebuild(volume));
+            let outcome = run.progress.scope(rebuilding).await;
+            service.runs.end_rebuild(&run, &operation, outcome.err());
+        });
     }
 }

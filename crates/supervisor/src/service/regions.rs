@@ -6,7 +6,8 @@ use api::Problem;
 use futures::future::join_all;
 
 use super::Service;
-use crate::record::Record;
+use super::database::Database;
+use crate::record::{Record, Stage};
 
 /// How often to check whether the password of a follower's source has been replaced.
 const PASSWORD_INTERVAL: Duration = Duration::from_secs(10);
@@ -18,7 +19,7 @@ impl Service {
     pub(super) fn require_primary(&self, record: &Record) -> Result<(), Problem> {
         match self.parts.volumes.source(record.volume) {
             Some(source) => Err(Problem::conflict(format!(
-                "database {} follows volume {}, and has no writer: do this in the primary's region, or use quorumctl follower switchover",
+                "database {0} follows volume {1}, and has no writer: do this in the primary's region, or use quorumctl database switchover {0}",
                 record.name, source.volume
             ))),
             None => Ok(()),
@@ -29,9 +30,32 @@ impl Service {
     pub(super) async fn keep_copying_passwords(self) {
         loop {
             tokio::time::sleep(PASSWORD_INTERVAL).await;
+            join_all(
+                self.all()
+                    .iter()
+                    .map(|database| self.note_other_regions(database)),
+            )
+            .await;
             let records = self.all().into_iter().map(|database| database.record());
             // The relay reports a source that does not answer.
             join_all(records.map(|record| self.copy_password(record, SOURCE_TIMEOUT))).await;
+        }
+    }
+
+    /// Keeps `rebuild --all` from making a second primary. After a failure, the next round tries again.
+    async fn note_other_regions(&self, database: &Database) {
+        let (volumes, record) = (&self.parts.volumes, database.record());
+        let regions = volumes.regions(record.volume);
+        let has_others = regions.source.is_some() || !regions.followers.is_empty();
+        if has_others != volumes.lifecycle(record.volume).has_other_regions
+            && matches!(record.stage, Stage::Ready | Stage::Stopped)
+            && volumes.layout(record.volume).is_some()
+            && let Some(_turn) = self.try_turn(&record.name)
+        {
+            drop(
+                self.update_all(database, |_, lifecycle| lifecycle.has_other_regions = has_others)
+                    .await,
+            );
         }
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use types::VolumeId;
 
 use super::database::Database;
-use super::operations::Runs;
+use super::runs::Runs;
 use super::turns::{Turn, Turns};
 use super::{Endpoint, control};
 use crate::driver::Driver;
@@ -269,6 +269,7 @@ impl Service {
         database.await_stop().await?;
         self.parts.driver.forget(record.volume).await?;
         if record.stage == Stage::Deleting {
+            self.parts.volumes.archive_before_deletion(&record).await;
             self.parts.volumes.delete(record.volume).await?;
         }
         self.registry

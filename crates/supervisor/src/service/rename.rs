@@ -1,16 +1,18 @@
 //! Renames a database. Its computes carry its name, so they stop meanwhile.
 
-use api::{Action, DatabaseName, Operation, OperationState, Plan, Problem, ProblemKind, Rename};
+use api::{DatabaseName, Operation, OperationState, Problem, ProblemKind, Rename};
 use types::VolumeId;
 
 use super::Service;
-use super::operations::{Planned, Run, ended};
+use super::operations::Planned;
+use super::runs::{Run, ended};
 use crate::lifecycle::{Lifecycle, Work};
 use crate::record::{Record, Stage};
 
 impl Service {
-    pub(super) async fn plan_rename(&self, record: &Record, rename: Rename) -> Result<Planned, Problem> {
+    pub(super) async fn plan_rename(&self, record: &Record, rename: &Rename) -> Result<Planned, Problem> {
         let (name, to) = (&record.name, rename.to.clone());
+        self.require_unprotected(record)?;
         if record.binding.owner.is_some() {
             return Err(Problem::conflict(format!(
                 "database {name} has the name of its resource: delete that with the policy Retain, rename the database, and create the resource {to}"
@@ -21,13 +23,7 @@ impl Service {
             "Database {name} is named {to}. Its URI changes accordingly, and keeps its password."
         )];
         effects.extend(record.policy.is_managed.then(|| "All sessions end.".to_owned()));
-        Ok(Planned {
-            plan: Plan {
-                action: Action::Rename(rename),
-                effects,
-            },
-            work: Work::Rename { to },
-        })
+        Ok(Planned::harmless(Work::Rename { to }, effects))
     }
 
     /// Checks that no database has the name, and no volume but `own`.
@@ -59,7 +55,7 @@ impl Service {
         match self.require_free(to, record.volume).await {
             Err(problem) if problem.kind == ProblemKind::Conflict => {
                 return self
-                    .give_up(record, ended(operation, OperationState::Failed, Some(problem)))
+                    .conclude(record, ended(operation, OperationState::Failed, Some(problem)))
                     .await;
             }
             checked => checked?,

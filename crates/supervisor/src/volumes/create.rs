@@ -6,15 +6,16 @@
 //! By the note, a repeated request tells its own volume from a foreign one of that name. The UUID is signed for the same purpose,
 //! because a pod loses its notes.
 
-use api::{DatabaseName, Problem};
+use api::{DatabaseName, Locale, Problem};
 use client::{
-    Copies, LocatedVolume, NewClone, NodeReport, clone_volume, create_volume_with_shares, with_name_lock,
+    Copies, LocatedVolume, NewClone, NodeReport, clone_volume, clone_volume_without_archive,
+    create_drill_volume_with_shares, create_volume_with_shares, with_name_lock,
 };
 use quorum::segment::ANY_CLUSTER;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
-use types::{ShareCount, VolumeId, VolumeName};
+use types::{ShareCount, SourceVolume, VolumeId, VolumeName};
 
 use super::Volumes;
 use super::handle::OTHER_KEYS_REMEDY;
@@ -27,13 +28,33 @@ use crate::record::{Record, Stage};
 /// The complete copies with which a clone or a restore counts as finished.
 const WRITE_QUORUM: usize = 4;
 
-/// The first content of a volume.
+/// The first content of a volume. Times are absolute.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-enum Source {
+pub(crate) enum Source {
     Empty,
     Present(VolumeId),
-    /// With an absolute time.
     Past(VolumeId, String),
+    Archived(VolumeId, Option<String>),
+    Follower(SourceVolume),
+    /// The following three get no archive. This one is empty.
+    Scratch,
+    ScratchClone(VolumeId),
+    /// The end of a volume's archive.
+    Drill(VolumeId),
+}
+
+impl Source {
+    pub fn original(&self) -> Option<VolumeId> {
+        match self {
+            Source::Empty | Source::Scratch => None,
+            Source::Present(volume)
+            | Source::Past(volume, _)
+            | Source::Archived(volume, _)
+            | Source::ScratchClone(volume)
+            | Source::Drill(volume) => Some(*volume),
+            Source::Follower(source) => Some(source.volume),
+        }
+    }
 }
 
 /// A creation that has begun.
@@ -61,11 +82,25 @@ impl Volumes {
         record: Record,
         shares: Option<WantedShares>,
     ) -> Result<Record, Problem> {
+        self.create_with_locale(record, shares, Locale::default()).await
+    }
+
+    pub(crate) async fn create_with_locale(
+        &self,
+        record: Record,
+        shares: Option<WantedShares>,
+        locale: Locale,
+    ) -> Result<Record, Problem> {
         if let Some(wanted) = shares {
             wanted.check_new_volume(&self.refresh().await?.reports)?;
         }
         let count = shares.map_or(ShareCount::ONE, |wanted| wanted.count);
-        self.establish(record, Source::Empty, Some(count)).await
+        let lifecycle = Lifecycle {
+            locale,
+            ..Lifecycle::default()
+        };
+        self.establish(record, lifecycle, Source::Empty, Some(count))
+            .await
     }
 
     /// Like [`Volumes::create`], with the content of `original`, now or at an earlier time. Four nodes are enough.
@@ -83,13 +118,14 @@ impl Volumes {
             origin.time.clone_from(&time);
         }
         let source = time.map_or(Source::Present(original), |time| Source::Past(original, time));
-        self.establish(record, source, None).await
+        self.establish(record, Lifecycle::default(), source, None).await
     }
 
     /// Without `shares`, the volume has those of its source.
-    async fn establish(
+    pub(crate) async fn establish(
         &self,
         mut record: Record,
+        lifecycle: Lifecycle,
         source: Source,
         shares: Option<ShareCount>,
     ) -> Result<Record, Problem> {
@@ -120,7 +156,7 @@ impl Volumes {
                 return Err(problem);
             }
         }
-        self.store(&record, Lifecycle::default()).await.map(|()| record)
+        self.store(&record, lifecycle).await.map(|()| record)
     }
 
     /// Deletes what a creation has made before its first record. Returns the record instead, if it has one.
@@ -167,11 +203,11 @@ impl Volumes {
             return Ok(None);
         }
         let is_finished = |copies: &Copies| {
-            copies.are_complete() || (*source != Source::Empty && copies.complete >= WRITE_QUORUM)
+            copies.are_complete() || (source.original().is_some() && copies.complete >= WRITE_QUORUM)
         };
         let is_usable = located.map_or(!survey.lists(earlier), |it| {
             // The original has moved on since that clone, but the branch would get the present date.
-            !matches!(source, Source::Present(_))
+            !matches!(source, Source::Present(_) | Source::ScratchClone(_))
                 && Copies::of(&it.reports).iter().any(is_finished)
                 && shares.is_none_or(|count| count == it.membership.share_count)
         });
@@ -230,17 +266,31 @@ impl Volumes {
 
     async fn make(&self, intent: &Intent, name: &VolumeName, shares: ShareCount) -> Result<(), Problem> {
         let config = self.config(Some(intent.volume))?;
+        let (volume, is_archived) = (
+            intent.volume,
+            matches!(intent.source, Source::Empty | Source::Present(_)),
+        );
         let made = match &intent.source {
-            Source::Empty => {
-                with_name_lock(&config, name, self.make_empty(intent.volume, name, shares)).await
+            Source::Empty | Source::Scratch => {
+                with_name_lock(&config, name, self.make_empty(volume, name, shares, is_archived)).await
             }
-            Source::Present(original) => {
-                with_name_lock(&config, name, self.make_clone(intent.volume, name, *original)).await
+            Source::Present(original) | Source::ScratchClone(original) => {
+                with_name_lock(
+                    &config,
+                    name,
+                    self.make_clone(volume, name, *original, is_archived),
+                )
+                .await
             }
             // A clone and a restore lock the name themselves.
-            Source::Past(original, time) => {
-                return self.make_past(intent.volume, name, *original, time).await;
+            Source::Past(original, time) => return self.make_past(volume, name, *original, time).await,
+            Source::Archived(original, time) => {
+                return self
+                    .make_restored(volume, name, *original, time.as_deref(), false)
+                    .await;
             }
+            Source::Drill(original) => return self.make_restored(volume, name, *original, None, true).await,
+            Source::Follower(source) => return self.make_follower(volume, name, source.clone()).await,
         };
         made.map_err(Problem::unavailable)?
     }
@@ -250,17 +300,28 @@ impl Volumes {
         volume: VolumeId,
         name: &VolumeName,
         shares: ShareCount,
+        is_archived: bool,
     ) -> Result<(), Problem> {
         let (config, name) = (self.config(Some(volume))?, name.clone());
         // The future is not `Send`.
         let create = move || {
-            Handle::current().block_on(create_volume_with_shares(
-                &config,
-                ANY_CLUSTER,
-                Some(&name),
-                shares,
-                &|_| {},
-            ))
+            let (runtime, name) = (Handle::current(), Some(&name));
+            match is_archived {
+                true => runtime.block_on(create_volume_with_shares(
+                    &config,
+                    ANY_CLUSTER,
+                    name,
+                    shares,
+                    &|_| {},
+                )),
+                false => runtime.block_on(create_drill_volume_with_shares(
+                    &config,
+                    ANY_CLUSTER,
+                    name,
+                    shares,
+                    &|_| {},
+                )),
+            }
         };
         let created = spawn_blocking(create).await.map_err(Problem::unavailable)?;
         created.map(drop).map_err(Problem::unavailable)
@@ -271,6 +332,7 @@ impl Volumes {
         volume: VolumeId,
         name: &VolumeName,
         original: VolumeId,
+        is_archived: bool,
     ) -> Result<(), Problem> {
         let new = NewClone {
             volume,
@@ -278,7 +340,11 @@ impl Volumes {
             until: None,
             token: self.config(Some(volume))?.transport.token,
         };
-        let cloned = clone_volume(&self.config(Some(original))?, &new).await;
+        let config = self.config(Some(original))?;
+        let cloned = match is_archived {
+            true => clone_volume(&config, &new).await,
+            false => clone_volume_without_archive(&config, &new).await,
+        };
         cloned.map(drop).map_err(Problem::unavailable)
     }
 }

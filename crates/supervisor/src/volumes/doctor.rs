@@ -53,6 +53,9 @@ fn amend(mut found: Vec<doctor::Finding>, catalog: &Catalog) -> Vec<Finding> {
         // An adopted volume may have another name than its database.
         if let Some(record) = finding.volume.and_then(|volume| catalog.get(VolumeId(volume))) {
             finding.volume_name = Some(record.name.to_string());
+            if let Some(remedy) = &mut finding.remedy {
+                super::role_changes::advise(remedy, &record.name);
+            }
         }
     }
     let renewed = Finding {

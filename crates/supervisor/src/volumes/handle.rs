@@ -12,6 +12,7 @@ use tokio::sync::{Mutex as AsyncMutex, watch};
 use types::{PgMajor, SourceVolume, VolumeId, VolumeName};
 use uuid::Uuid;
 
+use super::archived::LostNames;
 use super::catalog::Catalog;
 use super::relays::Relays;
 use super::rivals::Followers;
@@ -20,7 +21,7 @@ use super::steps::Steps;
 use super::survey::Survey;
 use crate::decide::growth::GrowthSettings;
 use crate::keys::Keys;
-use crate::lifecycle::{Lifecycle, Pending};
+use crate::lifecycle::{Helper, Lifecycle, Pending};
 use crate::record::{Record, Stage};
 
 pub(super) const OTHER_KEYS_REMEDY: &str = "restore the former keys, remove keys.id from the data directory, and restart the supervisor; if they are lost, adopt each database again";
@@ -57,6 +58,9 @@ pub(super) struct Shared {
     pub sources: watch::Sender<BTreeMap<VolumeId, SourceVolume>>,
     pub relays: Relays,
     pub followers: Followers,
+    /// The nodes of other regions, by their names.
+    pub regions: Mutex<BTreeMap<String, Vec<String>>>,
+    pub lost_names: LostNames,
     catalog: Mutex<Catalog>,
 }
 
@@ -76,6 +80,8 @@ impl Volumes {
             sources: watch::Sender::default(),
             relays: Relays::default(),
             followers: Followers::default(),
+            regions: Mutex::default(),
+            lost_names: LostNames::default(),
         })))
     }
 
@@ -92,6 +98,12 @@ impl Volumes {
         self.catalog()
             .lifecycle(volume)
             .is_some_and(Lifecycle::withholds_servers)
+    }
+
+    pub(crate) fn is_working(&self, volume: VolumeId) -> bool {
+        self.catalog()
+            .lifecycle(volume)
+            .is_some_and(|it| it.helper == Some(Helper::Working))
     }
 
     /// Returns the operations that have not ended, with the records that keep them.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{Problem, Regions};
-use client::{ClientConfig, Transport, locate_volume};
+use client::{ClientConfig, LocatedVolume, Transport, VolumeList, locate_volume, probe};
 use tls::{Tls, TlsFiles};
 use token::TokenFile;
 use tokio::sync::watch;
@@ -77,6 +77,48 @@ impl Volumes {
             };
         }
         Ok(config)
+    }
+
+    /// Returns the volumes on the nodes of another region for which this supervisor has credentials.
+    pub(super) async fn foreign_volumes(&self, nodes: &[String]) -> Result<Vec<LocatedVolume>, Problem> {
+        let mut configs = Vec::new();
+        match &self.0.options.source_credentials {
+            None => configs.push(ClientConfig {
+                nodes: nodes.to_vec(),
+                ..self.config(None)?
+            }),
+            Some(directory) => {
+                let tokens = operations::volume_tokens::all(&directory.join("compute.token"));
+                for volume in tokens
+                    .into_iter()
+                    .filter_map(|token| TokenFile::new(token).volume().ok())
+                {
+                    configs.push(self.source_config(&SourceVolume {
+                        volume,
+                        nodes: nodes.to_vec(),
+                    })?);
+                }
+            }
+        }
+        let mut found = Vec::new();
+        for config in configs {
+            let reports = probe(&config).await.map_err(Problem::unavailable)?;
+            let listed = VolumeList::of(&reports).0;
+            if let (true, Some(Err(error))) =
+                (listed.is_empty(), reports.first().map(|report| &report.outcome))
+            {
+                return Err(Problem::conflict(format!(
+                    "the nodes of that region do not answer: {} {error}",
+                    reports[0].address
+                )));
+            }
+            found.extend(
+                listed
+                    .iter()
+                    .filter_map(|it| LocatedVolume::among(&reports, it.volume)),
+            );
+        }
+        Ok(found)
     }
 
     /// Fewer segments than a read quorum may all have missed a change of the role.

@@ -13,7 +13,7 @@ use operations::{Caller, Context, FailureKind};
 use parking_lot::Mutex;
 use tls::Expiry;
 use tokio::sync::oneshot;
-use types::VolumeId;
+use types::{SourceVolume, VolumeId};
 
 use super::Volumes;
 
@@ -43,22 +43,39 @@ impl Progress {
     }
 }
 
+#[derive(Clone)]
 struct Supervisor {
-    config: ClientConfig,
+    volumes: Volumes,
+    /// The volume of the operation, whose credentials also serve where none is named.
+    own: Option<VolumeId>,
+    /// The nodes of another region.
+    nodes: Option<Vec<String>>,
     progress: Progress,
-    notes: PathBuf,
 }
 
 impl Caller for Supervisor {
     fn config(&self, volume: Option<VolumeId>) -> anyhow::Result<ClientConfig> {
-        Ok(ClientConfig {
-            volume,
-            ..self.config.clone()
+        let mut config = match (self.nodes.clone(), volume.or(self.own)) {
+            (Some(nodes), Some(volume)) => self.volumes.source_config(&SourceVolume { volume, nodes })?,
+            (_, volume) => self.volumes.config(volume)?,
+        };
+        (config.volume, config.transport.timeouts) = (volume, Timeouts::default());
+        Ok(config)
+    }
+
+    fn elsewhere(&self, nodes: &[String]) -> Box<dyn Caller + '_> {
+        Box::new(Supervisor {
+            nodes: Some(nodes.to_vec()),
+            ..self.clone()
         })
     }
 
+    fn program(&self) -> &'static str {
+        "quorum-supervisor"
+    }
+
     fn notes(&self) -> anyhow::Result<PathBuf> {
-        Ok(self.notes.clone())
+        Ok(self.volumes.0.options.data_dir.join("catalog/pg_quorum"))
     }
 
     fn progress(&self, text: &str) {
@@ -76,6 +93,9 @@ impl Caller for Supervisor {
 
 fn problem(error: anyhow::Error) -> Problem {
     let message = format!("{error:#}");
+    if let Some(Problem { kind, .. }) = error.downcast_ref() {
+        return Problem { kind: *kind, message };
+    }
     match FailureKind::of(&error) {
         FailureKind::Conflict => Problem::conflict(message),
         FailureKind::NotKept => Problem::invalid(message),
@@ -99,21 +119,16 @@ impl Volumes {
         volume: Option<VolumeId>,
         operation: impl AsyncFnOnce(Context<'_>) -> anyhow::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
-        let mut config = self.config(volume)?;
-        config.transport.timeouts = Timeouts::default();
-        let notes = self.0.options.data_dir.join("catalog/pg_quorum");
-        let progress = PROGRESS.try_with(Progress::clone).unwrap_or_default();
+        let supervisor = Supervisor {
+            volumes: self.clone(),
+            own: volume,
+            nodes: None,
+            progress: PROGRESS.try_with(Progress::clone).unwrap_or_default(),
+        };
         let (mut answer, result) = oneshot::channel();
         let span = tracing::info_span!("operation", volume = volume.map(tracing::field::display));
         let work = move || {
-            let (caller, _entered) = (
-                &Supervisor {
-                    config,
-                    progress,
-                    notes,
-                },
-                span.enter(),
-            );
+            let (caller, _entered) = (&supervisor, span.enter());
             let unless_canceled = async {
                 tokio::select! {
                     outcome = operation(Context { caller, volume }) => outcome,

@@ -4,7 +4,7 @@ use api::{DatabaseName, Problem};
 use client::{HeldVolume, load_record, locate_volume, rename_volume};
 use operations::{Context, settings};
 use quorum::follow::Taker;
-use types::{VolumeId, VolumeName};
+use types::{ShareCount, VolumeId, VolumeName};
 
 use super::{EarlierRecord, Volumes};
 use crate::record::{Record, Stage};
@@ -55,6 +55,19 @@ impl Volumes {
     pub(crate) async fn check_name(&self, name: &DatabaseName, own: VolumeId) -> Result<(), Problem> {
         let survey = self.refresh().await?;
         self.clear_name(&survey, &volume_name(name)?, own).await
+    }
+
+    /// Checks that no volume has a name, apart from one that an interrupted creation has made for it.
+    pub(crate) async fn check_unclaimed(&self, name: &DatabaseName) -> Result<(), Problem> {
+        let named = self.named(&*self.refresh().await?, &volume_name(name)?);
+        let own = named
+            .into_iter()
+            .find(|volume| self.0.keys.has_signed(*volume, name));
+        self.check_name(name, own.unwrap_or_else(VolumeId::random)).await
+    }
+
+    pub(crate) async fn share_count(&self, volume: VolumeId) -> Result<ShareCount, Problem> {
+        ShareCount::try_from(self.current_layout(volume).await?.share_count).map_err(Problem::unavailable)
     }
 
     /// Gives a volume its database's name, unless another volume has that, as is possible after an adoption.

@@ -60,6 +60,9 @@ spec:
             {{- range $name, $value := .Values.computes.parameters }}
             - {{ printf "--compute-parameter=%s=%s" $name (include "pg-quorum.text" $value) | quote }}
             {{- end }}
+            {{- range $name, $nodes := .Values.regions }}
+            - {{ printf "--region=%s=%s" $name (join "," $nodes) | quote }}
+            {{- end }}
             {{- include "pg-quorum.archiveArgs" .Values.archive | indent 12 }}
           {{- include "pg-quorum.container" (list . $operator) | nindent 10 }}
           ports:

@@ -39,11 +39,14 @@ pub use options::ArchiveOptions;
 pub(super) use relatives::clone_id;
 
 use super::NodeConfig;
+use super::copy_values::OwnVersions;
 use crate::derived::Derived;
 use crate::segment::Segment;
 
 /// How often the tasks check for work.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// How long to upload without the delay after a request for that.
+const URGENT_FOR: Duration = Duration::from_secs(2);
 /// The file in a segment's directory with its last report.
 const REPORT_FILE: &str = "archive.json";
 /// The file that marks a segment that is not archived: of a drill, of an upgrade's rehearsal, or of a clone without an archive.
@@ -92,9 +95,17 @@ struct State {
     panic: Option<(String, Instant)>,
     /// The WAL that this member has uploaded last.
     last_upload: Option<Range<Lsn>>,
+    /// The values that this member has uploaded last.
+    uploaded_values: Option<OwnVersions>,
+    /// When a client has last asked for an upload without the delay.
+    hurried_at: Option<Instant>,
 }
 
 impl State {
+    fn is_urgent(&self) -> bool {
+        self.hurried_at.is_some_and(|at| at.elapsed() < URGENT_FOR)
+    }
+
     fn lag(&self) -> Duration {
         self.waiting
             .front()
@@ -172,6 +183,14 @@ impl Archiver {
             name,
             state,
         })
+    }
+
+    /// Suspends the delay for a moment. Returns whether this member has uploaded the segment's newest values.
+    pub(crate) fn hurry(&self, segment: &Segment) -> bool {
+        let versions = values::archived_versions(segment);
+        let mut state = self.state.lock();
+        state.hurried_at = Some(Instant::now());
+        state.uploaded_values == Some(versions)
     }
 
     /// Whether a restore would not reach `durable`, an upload is under way, the archive is not found, or the report has not been saved.

@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::Member;
 use crate::node::copy_values::{OwnVersions, own_versions};
+use crate::segment::Segment;
 
 /// The versions as of this member's last upload, or else as of the start of its task.
 pub(super) struct NotedValues {
@@ -15,24 +16,28 @@ pub(super) struct NotedValues {
     archive: Option<Uuid>,
 }
 
-impl Member {
-    /// Leaves out the working set, which is only a hint and may change every minute.
-    fn archived_versions(&self) -> OwnVersions {
-        let mut versions = own_versions(&self.segment);
-        versions[ValueName::WorkingSet as usize] = None;
-        versions
-    }
+/// Leaves out the working set, which is only a hint and may change every minute.
+pub(super) fn archived_versions(segment: &Segment) -> OwnVersions {
+    let mut versions = own_versions(segment);
+    versions[ValueName::WorkingSet as usize] = None;
+    versions
+}
 
+impl Member {
     pub(super) fn note_values(&self) -> NotedValues {
         NotedValues {
-            versions: self.archived_versions(),
+            versions: archived_versions(&self.segment),
             archive: None,
         }
     }
 
     pub(super) fn are_values_due(&self, noted: &NotedValues) -> bool {
-        let has_turn = self.archiver.state.lock().turn_since.is_some();
-        has_turn && self.archived_lsn().is_valid() && self.archived_versions() != noted.versions
+        let versions = archived_versions(&self.segment);
+        let state = self.archiver.state.lock();
+        let is_wanted = state.is_urgent() && state.uploaded_values != Some(versions);
+        state.turn_since.is_some()
+            && state.summary.archived_lsn.is_valid()
+            && (is_wanted || versions != noted.versions)
     }
 
     pub(super) async fn upload_values(
@@ -40,7 +45,7 @@ impl Member {
         archive: &VolumeArchive,
         noted: &mut NotedValues,
     ) -> Result<(), ArchiveError> {
-        let versions = self.archived_versions();
+        let versions = archived_versions(&self.segment);
         for (index, name) in ValueName::ALL.into_iter().enumerate() {
             if name != ValueName::WorkingSet
                 && (noted.archive, noted.versions[index]) != (archive.id(), versions[index])
@@ -51,6 +56,7 @@ impl Member {
             }
         }
         (noted.archive, noted.versions) = (archive.id(), versions);
+        self.archiver.state.lock().uploaded_values = Some(versions);
         Ok(())
     }
 }

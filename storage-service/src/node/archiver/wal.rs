@@ -53,7 +53,8 @@ impl Member {
             // A peer has done what has failed here.
             state.wal_failure = None;
         }
-        let has_waited = archived < durable && state.lag() >= self.archiver.settings.delay;
+        let has_waited =
+            archived < durable && (state.is_urgent() || state.lag() >= self.archiver.settings.delay);
         state.turn_since.is_some() && (has_waited || base.facts.wal_segment(archived).end <= durable)
     }
 

@@ -16,7 +16,7 @@ use super::survey::Survey;
 use super::{exits, json, openapi, reference};
 
 /// Commands and their arguments.
-pub const RUNS: [(&str, &str); 19] = [
+pub const RUNS: [(&str, &str); 30] = [
     ("database use", ""),
     ("database create", "shop"),
     ("database branch", "shop copy --time now"),
@@ -34,6 +34,18 @@ pub const RUNS: [(&str, &str); 19] = [
     ("database wait", "copy"),
     ("database cancel", "copy"),
     ("database delete", "copy --yes"),
+    ("database export", "shop --to shop.dump"),
+    ("database import", "moved --from shop.dump"),
+    // This deployment has no such import, no later version, no archive and no other region.
+    ("database cutover", "moved"),
+    ("database upgrade", "shop --to 99 --yes"),
+    ("database undelete", "copy --yes"),
+    ("database drill", "shop"),
+    ("database rebuild", "--all --yes"),
+    ("database follow", "far"),
+    ("database switchover", "shop"),
+    ("database promote", "shop --yes"),
+    ("database rejoin", "shop --yes"),
     ("database rename", "shop store"),
     ("database adopt", "old"),
 ];
@@ -71,7 +83,10 @@ pub fn survey(build: &Build, survey: &mut Survey) {
     let document = http_get(&service.supervisor.process().address(), "/v1/openapi.json");
     let document = serde_json::from_str(&document.expect("the OpenAPI document")).unwrap();
     openapi::list(&document, listing);
-    pages.push(reference::api(&document));
+    pages.extend([
+        reference::api(&document),
+        reference::Page::console_schemas(&document),
+    ]);
 
     wait_for("the gateway is ready", TIMEOUT, || {
         http_get(&gateway, "/readyz").is_some()
@@ -86,6 +101,7 @@ pub fn survey(build: &Build, survey: &mut Survey) {
 fn list_commands(service: &Service, listing: &mut Listing) {
     let quorumctl = |words: &str| {
         let mut command = service.quorumctl();
+        command.current_dir(service.directory());
         command.arg("--json").args(words.split_whitespace());
         command
     };

@@ -2,11 +2,13 @@
 
 mod commands;
 mod forwarding;
+mod imports;
 mod long;
 mod operations;
 mod sleep;
 mod storage;
 mod troubles;
+mod undeletions;
 mod workers;
 
 use pg_quorum_tests::service::{Service, connect};

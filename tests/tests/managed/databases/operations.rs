@@ -17,7 +17,7 @@ fn details(service: &Service, name: &str) -> DatabaseDetails {
     service.database(&["show", name])
 }
 
-fn names(service: &Service) -> Vec<String> {
+pub(super) fn names(service: &Service) -> Vec<String> {
     let all: Vec<DatabaseDetails> = service.database(&["list"]);
     all.iter().map(|it| it.database.name.to_string()).collect()
 }
@@ -30,7 +30,7 @@ fn replace(service: &Service, arguments: &[&str]) -> String {
     operation.former_state.expect("a former state").to_string()
 }
 
-fn await_volumes(service: &Service, count: usize) {
+pub(super) fn await_volumes(service: &Service, count: usize) {
     wait_for(&format!("{count} volumes"), TIMEOUT, || {
         let mut nodes = service.cluster.nodes.iter();
         nodes.all(|node| node.segment_dirs().len() == count)
@@ -38,7 +38,7 @@ fn await_volumes(service: &Service, count: usize) {
 }
 
 #[track_caller]
-fn assert_refused(service: &Service, arguments: &[&str], words: &str) {
+pub(super) fn assert_refused(service: &Service, arguments: &[&str], words: &str) {
     let message = service.refused(arguments);
     assert!(message.contains(words), "{arguments:?}: {message}");
 }
@@ -159,6 +159,38 @@ fn a_reset_brings_the_present_data_of_the_original_but_none_of_its_access() {
     await_volumes(&service, 2);
     assert_eq!(names(&service), ["staging", "store"]);
     service.create("shop", &[]);
+}
+
+#[test]
+fn the_id_of_an_operation_stands_for_one_action() {
+    let service = Service::start("operation-ids");
+    service.create("shop", &[]);
+    let client = api::Client::new(
+        &service.supervisor.url(),
+        &service.supervisor.admin_token_file(),
+        None,
+    )
+    .unwrap();
+    let (id, runtime) = (uuid::Uuid::new_v4(), tokio::runtime::Runtime::new().unwrap());
+    let start = |to: &str| {
+        let request = serde_json::json!({"id": id, "action": {"rename": {"to": to}}});
+        runtime.block_on(client.send::<Operation>(
+            api::Method::POST,
+            "/v1/databases/shop/operations",
+            &request,
+        ))
+    };
+    start("store").unwrap();
+    wait_for("the new name", TIMEOUT, || {
+        start("store").unwrap().state == OperationState::Succeeded
+    });
+    assert!(
+        start("other")
+            .unwrap_err()
+            .to_string()
+            .contains("choose a new ID")
+    );
+    assert_eq!(names(&service), ["store"]);
 }
 
 #[test]

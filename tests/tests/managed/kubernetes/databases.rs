@@ -9,7 +9,7 @@ use pg_quorum_tests::{is_full, wait_for};
 use serde_json::{Value, json};
 
 use crate::kubernetes::audit::{Audit, Request};
-use crate::kubernetes::installation::{RELEASE, TIMEOUT, name_of, on_new_cluster, resource};
+use crate::kubernetes::installation::{Installation, RELEASE, TIMEOUT, name_of, on_new_cluster, resource};
 use crate::kubernetes::workload::Workload;
 
 const ROWS: &str = "SELECT string_agg(a::text, ',' ORDER BY a) FROM t";
@@ -18,6 +18,14 @@ fn sleepy(mut spec: Value) -> Value {
     spec["sleepAfter"] = "2s".into();
     spec["ignoredActivities"] = json!(["autovacuum"]);
     spec
+}
+
+fn await_operation(cluster: &Installation, name: &str, kind: &str) {
+    cluster.wait_until(name, kind, |database| {
+        let operation = &database["status"]["operation"];
+        assert_ne!(operation["state"], "Failed", "{operation}");
+        operation["kind"] == kind && operation["state"] == "Succeeded"
+    });
 }
 
 #[test]
@@ -78,6 +86,43 @@ fn a_database_gives_a_uri_branches_restores_sleeps_and_wakes() {
         );
         assert_eq!(cluster.psql(&uri, "SHOW work_mem"), "9MB");
         ledger.check(&mut connect(&uri));
+
+        cluster.step("restore in place, once");
+        let restore = json!({"operation": {"action": {"restore": {"time": time, "keep_ms": 0}}}});
+        cluster.apply("shop", restore.clone());
+        await_operation(cluster, "shop", "restore");
+        assert_eq!(
+            cluster.psql(&uri, &format!("INSERT INTO t VALUES (4); {ROWS}")),
+            "1,4"
+        );
+        cluster.plane.kubectl(&["delete", "database/shop"]);
+        assert_eq!(cluster.apply("shop", restore), uri);
+        assert_eq!(cluster.psql(&uri, ROWS), "1,4");
+
+        cluster.step("import into a new resource");
+        let password = cluster.secret("shop", "password");
+        cluster.plane.kubectl(&[
+            "create",
+            "secret",
+            "generic",
+            "source",
+            &format!("--from-literal=password={password}"),
+        ]);
+        let import = json!({"import": {"from": uri.replace(&format!(":{password}"), "")}});
+        let copy = cluster.apply(
+            "copy",
+            json!({"operation": {"action": import, "passwordSecret": "source"}}),
+        );
+        assert_eq!(cluster.psql(&copy, ROWS), "1,4");
+        ledger.check(&mut connect(&copy));
+
+        cluster.step("undelete");
+        cluster.quorumctl("delete copy --yes");
+        assert_eq!(
+            cluster.apply("copy", json!({"operation": {"action": {"undelete": {}}}})),
+            copy
+        );
+        ledger.check(&mut connect(&copy));
     });
 }
 

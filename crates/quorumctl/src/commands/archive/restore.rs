@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use archive::{Target, Timestamp};
 use clap::Args;
 use operations::FailureKind;
-use operations::archive::journal::Journal;
 use operations::archive::restore::{Request, Restoring};
 use types::{Lsn, ShareCount, VolumeName};
 
@@ -59,6 +58,7 @@ impl RestoreFlags {
             new_token: self.new_token.clone(),
             shares: self.shares,
             without_archive: self.without_archive,
+            is_temporary: false,
         }
     }
 }
@@ -81,7 +81,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Resul
             if FailureKind::of(&error) == FailureKind::NotKept {
                 print_not_kept(invocation.json)?;
             }
-            return Err(with_next_steps(error, &journal));
+            return Err(journal.with_next_steps(error));
         }
     };
     journal.remove()?;
@@ -98,16 +98,4 @@ pub async fn run(invocation: &Invocation<'_>, command: &RestoreCommand) -> Resul
     }
     print_held_back(ALLOW_WORKERS);
     print_text(&format!("{}\n", restored.volume)).map(|()| true)
-}
-
-pub fn with_next_steps(error: anyhow::Error, journal: &Journal) -> anyhow::Error {
-    let Some(choices) = journal.load() else {
-        return error;
-    };
-    let volume = choices.fetched.map(|_| format!("volume {} and ", choices.volume));
-    anyhow!(
-        "{error:#}\nRepeat the command to continue. To begin again, delete {}the file {}",
-        volume.unwrap_or_default(),
-        journal.path.display()
-    )
 }

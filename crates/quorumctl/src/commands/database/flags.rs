@@ -5,12 +5,13 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use api::{Change, DatabaseName, LifecycleChange, Logs, PolicyChange};
+use api::{Change, DatabaseName, LifecycleChange, Locale, Logs, PolicyChange};
 use archive::Timestamp;
 use clap::builder::BoolishValueParser;
 use clap::{ArgGroup, Args, Subcommand, value_parser};
 use types::ShareCount;
 
+use super::lifecycle::Verb;
 use super::operations::Consent;
 use super::policy::{PolicyFlags, parse_idle_time, parse_milliseconds};
 use super::supervisors::SupervisorFlags;
@@ -31,6 +32,8 @@ pub struct DatabaseCommand {
 pub enum Action {
     #[command(flatten)]
     Request(Box<Request>),
+    #[command(flatten)]
+    Lifecycle(Box<Verb>),
     /// Store --supervisor and --admin-token as this user's defaults, also for --nodes if given
     Use {
         /// Remove the defaults for --supervisor or --nodes instead
@@ -48,6 +51,8 @@ pub enum Request {
         /// The major version of PostgreSQL [default: the supervisor's first installation]
         #[arg(long, value_name = "VERSION")]
         postgres: Option<u32>,
+        #[command(flatten)]
+        locale: LocaleFlags,
         #[command(flatten)]
         storage: StorageFlags,
         #[command(flatten)]
@@ -103,9 +108,9 @@ pub enum Request {
         /// The new name
         new_name: DatabaseName,
     },
-    /// Wait for the end of a database's restore, reset or rename
+    /// Wait for the end of a database's operation, such as a restore or an import
     Wait(Named),
-    /// Cancel a database's restore or reset
+    /// Cancel a database's operation
     Cancel(Named),
     /// Change a database's policy, parameters, access rules, quota, shares, protection or expiry
     #[command(
@@ -115,7 +120,11 @@ pub enum Request {
     /// Show a database's state, why it is awake, and what it has used
     Show(Named),
     /// List the databases
-    List,
+    List {
+        /// List the deleted and the lost databases that the archive has instead
+        #[arg(long)]
+        deleted: bool,
+    },
     /// Make an existing volume a database: the one of the same name, or --volume
     #[command(
         after_help = "Example:\n  quorumctl database adopt shop\n\nIt gets the policy of the database that it follows, has been, or is a copy of."
@@ -183,7 +192,7 @@ pub struct StorageFlags {
 
 #[derive(Args, Debug)]
 pub struct LifecycleFlags {
-    /// Refuse to delete, rename, restore or reset the database
+    /// Refuse to delete or rename the database, or to replace its data
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     #[arg(value_parser = BoolishValueParser::new(), require_equals = true)]
     protected: Option<bool>,
@@ -211,6 +220,31 @@ pub struct ReplaceFlags {
     /// How long to keep the present data, so that this can be undone [default: 7d]
     #[arg(long, value_name = "DURATION", value_parser = parse_milliseconds)]
     pub keep: Option<u64>,
+    #[command(flatten)]
+    pub consent: ConsentFlags,
+}
+
+#[derive(Args, Debug)]
+pub struct LocaleFlags {
+    /// A locale of the C library, such as en_US.UTF-8, or of ICU, such as icu:de-DE [default: C.UTF-8; for an import, the source's]
+    #[arg(long, value_name = "NAME")]
+    locale: Option<String>,
+    /// The encoding, such as LATIN1 [default: that of the locale]
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<String>,
+}
+
+impl LocaleFlags {
+    pub fn get(&self) -> Locale {
+        Locale {
+            name: self.locale.clone(),
+            encoding: self.encoding.clone(),
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+pub struct ConsentFlags {
     /// Only print the plan
     #[arg(long)]
     check: bool,
@@ -219,8 +253,8 @@ pub struct ReplaceFlags {
     yes: bool,
 }
 
-impl ReplaceFlags {
-    pub fn consent(&self) -> Consent {
+impl ConsentFlags {
+    pub fn get(&self) -> Consent {
         match (self.check, self.yes) {
             (true, _) => Consent::OnlyPlan,
             (false, true) => Consent::Given,

@@ -1,11 +1,13 @@
 //! `quorumctl database`: requests to a supervisor. These commands do not contact the storage nodes.
 
 mod flags;
+mod lifecycle;
 mod operations;
 mod policy;
 mod requests;
 mod supervisors;
 mod text;
+mod transfers;
 
 pub use flags::DatabaseCommand;
 pub use requests::run;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use api::{
-    Access, Action, Client, ClientError, DatabaseName, Method, Operation, OperationState, Plan, ProblemKind,
-    StartOperation,
+    Access, Action, Awaited, Client, ClientError, DatabaseName, Method, Operation, OperationState, Plan,
+    ProblemKind, StartOperation,
 };
 use uuid::Uuid;
 
@@ -26,7 +26,7 @@ pub enum Consent {
 }
 
 /// Lets the user confirm by typing a database's name. `refusal` is the error without a terminal.
-pub fn ask_for_name(name: &DatabaseName, question: &str, refusal: &str, outcome: &str) -> Result<()> {
+pub fn ask_for_name(name: &impl ToString, question: &str, refusal: &str, outcome: &str) -> Result<()> {
     ensure!(stdin().is_terminal(), "{refusal}; confirm it with --yes");
     eprint!("{question} Type its name: ");
     let mut answer = String::new();
@@ -34,7 +34,7 @@ pub fn ask_for_name(name: &DatabaseName, question: &str, refusal: &str, outcome:
         .read_line(&mut answer)
         .context("could not read the answer")?;
     ensure!(
-        answer.trim() == name.as_str(),
+        answer.trim() == name.to_string(),
         "the name does not match; nothing was {outcome}"
     );
     Ok(())
@@ -42,61 +42,91 @@ pub fn ask_for_name(name: &DatabaseName, question: &str, refusal: &str, outcome:
 
 impl Session {
     pub(super) async fn operate(&self, name: &DatabaseName, action: Action, consent: Consent) -> Result<()> {
-        let plan: Plan = self
-            .client
-            .send(Method::POST, &path(name, "/plans"), &action)
-            .await?;
+        match self.begin(name, action, consent).await? {
+            Some(started) => self.report(self.follow(started).await?).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn plan(&self, name: &DatabaseName, action: &Action) -> Result<Plan, ClientError> {
+        self.client
+            .send(Method::POST, &path(name, "/plans"), action)
+            .await
+    }
+
+    /// Returns `None` if only the plan was wanted.
+    pub(super) async fn begin(
+        &self,
+        name: &DatabaseName,
+        action: Action,
+        consent: Consent,
+    ) -> Result<Option<Operation>> {
+        let plan = self.plan(name, &action).await?;
         if consent == Consent::OnlyPlan {
-            return self.print(plan, |plan| text::lines(&plan.effects));
+            return self.print(plan, |plan| text::lines(&plan.effects)).map(|()| None);
         }
         eprint!("{}", text::printable(&text::lines(&plan.effects)));
-        if consent == Consent::Ask {
-            let refusal = format!("a {} replaces the data of database {name}", action.noun());
+        if consent == Consent::Ask && plan.needs_confirmation {
+            let noun = action.noun();
+            let refusal = format!("the {noun} of database {name} needs a confirmation");
             ask_for_name(
                 name,
-                &format!("Replace the data of database {name}?"),
+                &format!("Go on with the {noun} of database {name}?"),
                 &refusal,
                 "changed",
             )?;
         }
+        // The plan has absolute times, but no password.
+        let action = if matches!(action, Action::Import(_) | Action::Export(_)) {
+            action
+        } else {
+            plan.action
+        };
+        self.start(name, action).await.map(Some)
+    }
+
+    pub(super) async fn start(&self, name: &DatabaseName, action: Action) -> Result<Operation> {
         let request = StartOperation {
             id: Some(Uuid::new_v4()),
-            action: plan.action,
+            action,
         };
         let start = async |client: &Client| {
             client
                 .send(Method::POST, &path(name, "/operations"), &request)
                 .await
         };
-        let started = self.persist(start).await;
-        let started = started.map_err(|error| unknown_outcome(error, name))?;
-        self.follow(started).await
+        self.persist(start)
+            .await
+            .map_err(|error| unknown_outcome(error, name))
     }
 
     pub(super) async fn wait(&self, name: &DatabaseName) -> Result<()> {
-        self.follow(self.operation_of(name).await?).await
+        self.report(self.follow(self.operation_of(name).await?).await?)
+            .await
     }
 
     pub(super) async fn cancel(&self, name: &DatabaseName) -> Result<()> {
-        let path = format!("/v1/operations/{}/cancel", self.operation_of(name).await?.id);
-        let operation: Operation = self.client.call(Method::POST, &path).await?;
+        let route = route(&self.operation_of(name).await?, "/cancel");
+        let operation: Operation = self.client.call(Method::POST, &route).await?;
         self.print(operation, |operation| {
-            format!(
-                "The {} has ended, and database {name} is unchanged.\n",
-                operation.action.noun()
-            )
+            let ended = format!(
+                "The {} has ended{}.\n",
+                operation.action.noun(),
+                aftermath(operation)
+            );
+            text::lines(&operation.notes) + &ended
         })
     }
 
-    async fn operation_of(&self, name: &DatabaseName) -> Result<Operation> {
+    pub(super) async fn operation_of(&self, name: &DatabaseName) -> Result<Operation> {
         let operation = self.show(name).await?.lifecycle.operation;
         operation.with_context(|| format!("database {name} has had no operation"))
     }
 
-    async fn follow(&self, mut operation: Operation) -> Result<()> {
-        let (name, noun) = (operation.database.clone(), operation.action.noun());
-        let (route, mut shown) = (format!("/v1/operations/{}", operation.id), None);
-        while operation.state == OperationState::Running {
+    /// Shows the progress until the operation ends, or awaits a request.
+    pub(super) async fn follow(&self, mut operation: Operation) -> Result<Operation> {
+        let (name, route, mut shown) = (operation.database.clone(), route(&operation, ""), None);
+        while operation.state == OperationState::Running && operation.awaits.is_none() {
             if let Some(progress) = operation.progress.take_if(|it| shown.as_ref() != Some(it)) {
                 eprintln!("quorumctl: {}", text::printable(shown.insert(progress)));
             }
@@ -106,30 +136,52 @@ impl Session {
                 .await;
             operation = polled.map_err(|error| unknown_outcome(error, &name))?;
         }
-        let summary = match (&operation.problem, operation.state, &operation.action) {
-            (Some(problem), ..) => {
-                bail!("the {noun} has failed, and database {name} is unchanged: {problem}")
+        Ok(operation)
+    }
+
+    /// Prints the notes, and fails unless the operation has succeeded or still runs.
+    pub(super) fn require_success(&self, operation: &Operation) -> Result<()> {
+        eprint!("{}", text::printable(&text::lines(&operation.notes)));
+        let (noun, aftermath) = (operation.action.noun(), aftermath(operation));
+        match (operation.state, &operation.problem) {
+            (OperationState::Failed, Some(problem)) => bail!("the {noun} has failed{aftermath}: {problem}"),
+            (OperationState::Canceled | OperationState::Failed, _) => {
+                bail!("the {noun} was canceled{aftermath}")
             }
-            (_, OperationState::Canceled, _) => {
-                bail!("the {noun} was canceled, and database {name} is unchanged")
+            (OperationState::Running | OperationState::Succeeded, _) => Ok(()),
+        }
+    }
+
+    pub(super) async fn report(&self, operation: Operation) -> Result<()> {
+        self.require_success(&operation)?;
+        let name = &operation.database;
+        let uri = async |name| {
+            let access: Access = self.client.call(Method::GET, &path(name, "/access")).await?;
+            anyhow::Ok(text::uri(&access))
+        };
+        let summary = match (&operation.action, operation.awaits) {
+            (_, Some(Awaited::Cutover)) => format!(
+                "The import follows its source. When the source's clients have stopped, run:\n  quorumctl database cutover {name}\n"
+            ),
+            (action, Some(_)) => bail!(
+                "the {} awaits the transfer of its dump: repeat its command, or cancel it",
+                action.noun()
+            ),
+            (Action::Rename(rename), _) => uri(&rename.to).await?,
+            (Action::Import(import), _) if import.only_check => {
+                "Nothing stands in the way of the import.\n".to_owned()
             }
-            (.., Action::Rename(rename)) => {
-                let access: Access = self
-                    .client
-                    .call(Method::GET, &path(&rename.to, "/access"))
-                    .await?;
-                text::uri(&access)
-            }
-            _ => text::replaced(&operation),
+            (action, _) if action.can_create() && operation.former_state.is_none() => uri(name).await?,
+            _ => text::succeeded(&operation),
         };
         self.print(operation, |_| summary)
     }
 
     /// Repeats a request while the supervisor restarts.
-    async fn persist(
+    pub(super) async fn persist<T>(
         &self,
-        request: impl AsyncFn(&Client) -> Result<Operation, ClientError>,
-    ) -> Result<Operation, ClientError> {
+        request: impl AsyncFn(&Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         let (began, mut has_warned) = (Instant::now(), false);
         loop {
             match request(&self.client).await {
@@ -142,6 +194,21 @@ impl Session {
                 outcome => return outcome,
             }
         }
+    }
+}
+
+pub(super) fn route(operation: &Operation, rest: &str) -> String {
+    format!("/v1/operations/{}{rest}", operation.id)
+}
+
+/// Says what an operation that has not succeeded has left.
+fn aftermath(Operation { action, database, .. }: &Operation) -> String {
+    match action {
+        _ if action.can_end_halfway() => {
+            format!("; if it had begun, database {database} may have no writer until you repeat it")
+        }
+        _ if action.can_create() => ", and no data was replaced".to_owned(),
+        _ => format!(", and database {database} is unchanged"),
     }
 }
 

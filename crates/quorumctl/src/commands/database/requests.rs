@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, anyhow, ensure};
 use api::{
-    Access, Adopt, Branch, Client, Create, DatabaseDetails, DatabaseName, Failover, LifecycleChange, Logs,
-    Method, Rename, Reset, Restore, State,
+    Access, Adopt, Branch, Client, CreateRequest, DatabaseDetails, DatabaseName, Failover, LifecycleChange,
+    Logs, Method, Rename, Reset, Restore, State,
 };
 use serde::Serialize;
 
@@ -21,28 +21,32 @@ pub async fn run(
     command: &DatabaseCommand,
     volume: Option<&str>,
 ) -> Result<bool> {
-    match &command.action {
-        Action::Use { forget } => command.supervisor.store(invocation, *forget)?,
-        Action::Request(request) => {
-            ensure!(
-                volume.is_none() || matches!(**request, Request::Adopt(_)),
-                "--volume applies only to `database adopt`: give the database's name instead"
-            );
-            let session = Session {
-                client: command.supervisor.client(invocation)?,
-                json: invocation.json,
-            };
-            // An error may quote a server's log.
-            let outcome = session.send(request, volume).await;
-            outcome.map_err(|error| anyhow!(text::printable(&format!("{error:#}"))))?;
-        }
-    }
-    Ok(true)
+    let is_adoption =
+        matches!(&command.action, Action::Request(request) if matches!(**request, Request::Adopt(_)));
+    let session = || {
+        ensure!(
+            volume.is_none() || is_adoption,
+            "--volume applies only to `database adopt`: give the database's name instead"
+        );
+        Ok(Session {
+            client: command.supervisor.client(invocation)?,
+            json: invocation.json,
+        })
+    };
+    let outcome = match &command.action {
+        Action::Use { forget } => command.supervisor.store(invocation, *forget),
+        Action::Request(request) => session()?.send(request, volume).await,
+        Action::Lifecycle(verb) => session()?.perform(verb).await,
+    };
+    // An error may quote a server's log.
+    outcome
+        .map(|()| true)
+        .map_err(|error| anyhow!(text::printable(&format!("{error:#}"))))
 }
 
 pub(super) struct Session {
     pub client: Client,
-    json: bool,
+    pub json: bool,
 }
 
 pub(super) fn path(name: &DatabaseName, rest: &str) -> String {
@@ -56,12 +60,14 @@ impl Session {
             Request::Create {
                 name,
                 postgres,
+                locale,
                 storage,
                 policy,
                 lifecycle,
             } => {
                 let lifecycle = lifecycle.change()?;
-                let body = Create {
+                let body = CreateRequest {
+                    locale: locale.get(),
                     name: name.clone(),
                     postgres: *postgres,
                     policy: policy.change(),
@@ -115,12 +121,12 @@ impl Session {
                     from: from.clone(),
                     keep_ms: flags.keep,
                 };
-                self.operate(name, api::Action::Restore(restore), flags.consent())
+                self.operate(name, api::Action::Restore(restore), flags.consent.get())
                     .await
             }
             Request::Reset { name, flags } => {
                 let reset = Reset { keep_ms: flags.keep };
-                self.operate(name, api::Action::Reset(reset), flags.consent())
+                self.operate(name, api::Action::Reset(reset), flags.consent.get())
                     .await
             }
             Request::Rename { name, new_name } => {
@@ -141,7 +147,8 @@ impl Session {
             Request::Cancel(Named { name }) => self.cancel(name).await,
             Request::Set(flags) => self.set(flags).await,
             Request::Show(Named { name }) => self.print(self.show(name).await?, text::show),
-            Request::List => {
+            Request::List { deleted: true } => self.print(self.archived().await?, |all| text::archived(all)),
+            Request::List { deleted: false } => {
                 let databases: Vec<DatabaseDetails> = client.call(Method::GET, DATABASES).await?;
                 self.print(databases, |databases| text::list(databases))
             }
@@ -282,7 +289,7 @@ impl Session {
             );
             ask_for_name(
                 name,
-                &format!("Delete database {name} and all of its data? This cannot be undone."),
+                &format!("Delete database {name} and all of its data? Only an archive can bring it back."),
                 &format!("deleting database {name} cannot be undone"),
                 "deleted",
             )?;

@@ -159,6 +159,7 @@ impl SupervisorFlags {
 fn nodes(invocation: &Invocation<'_>) -> Result<Vec<String>> {
     invocation
         .nodes
+        .as_ref()
         .map_or(Ok(Vec::new()), |_| invocation.addresses())
 }
 

@@ -3,8 +3,8 @@
 use std::num::NonZeroU64;
 
 use api::{
-    Access, Bounds, Compute, ComputeState, Database, DatabaseDetails, Layout, Lifecycle, Operation,
-    OperationState, Policy, Role, ShareCopies, Usage,
+    Access, Action, ArchivedDatabase, Bounds, Compute, ComputeState, Database, DatabaseDetails, Layout,
+    Lifecycle, Operation, OperationState, Policy, Role, ShareCopies, Usage,
 };
 use archive::Timestamp;
 use quorum::quota::QuotaUsage;
@@ -36,14 +36,45 @@ fn timestamp(time_ms: u64) -> Timestamp {
     Timestamp::from_postgres(time_ms.cast_signed() * 1000 - MICROSECONDS_UNTIL_2000)
 }
 
-/// Returns the result of a restore or a reset.
-pub fn replaced(operation: &Operation) -> String {
+pub fn succeeded(operation: &Operation) -> String {
     let name = &operation.database;
+    let result = match &operation.action {
+        Action::Restore(_) | Action::Reset(_) | Action::Import(_) => {
+            format!("Database {name} has its new data.")
+        }
+        Action::Upgrade(upgrade) if !upgrade.only_rehearse => {
+            format!("Database {name} has PostgreSQL {}.", upgrade.to)
+        }
+        Action::Switchover(_) | Action::Promote(_) => {
+            format!("Database {name} is the primary in this region.")
+        }
+        Action::Rejoin(_) => return format!("Database {name} follows the primary.\n"),
+        other => format!("The {} of database {name} has succeeded.", other.noun()),
+    };
     let undo = operation
         .former_state
         .as_ref()
         .map(|former| format!(" To undo this:\n  quorumctl database restore {name} --from {former}"));
-    format!("Database {name} has its new data.{}\n", undo.unwrap_or_default())
+    format!("{result}{}\n", undo.unwrap_or_default())
+}
+
+pub fn archived(databases: &[ArchivedDatabase]) -> String {
+    if databases.is_empty() {
+        return "The archive has no deleted databases.\n".to_owned();
+    }
+    let row = |it: &ArchivedDatabase| {
+        vec![
+            it.name.to_string(),
+            if it.is_lost { "lost" } else { "deleted" }.to_owned(),
+            it.postgres.to_string(),
+            timestamp(it.archived_at_ms).to_string(),
+            it.volume.to_string(),
+        ]
+    };
+    table(
+        &["NAME", "STATE", "POSTGRES", "LAST WAL", "VOLUME"],
+        &Vec::from_iter(databases.iter().map(row)),
+    )
 }
 
 /// Returns the note for a command that has found its branch, and so has not copied the original's present data.
@@ -170,9 +201,12 @@ fn life(lifecycle: &Lifecycle) -> String {
     let former = lifecycle.former_state.as_ref();
     let operation = lifecycle.operation.as_ref().map(|operation| {
         let problem = operation.problem.as_ref().map(|problem| &problem.message);
-        let detail = problem
-            .or(operation.progress.as_ref())
-            .map(|detail| format!(": {detail}"));
+        let detail = match (&operation.progress, problem) {
+            (Some(progress), Some(refusal)) => {
+                Some(format!(": {progress}. The last cutover was refused: {refusal}"))
+            }
+            (progress, problem) => problem.or(progress.as_ref()).map(|detail| format!(": {detail}")),
+        };
         let (noun, began) = (operation.action.noun(), timestamp(operation.started_at_ms));
         format!(
             "{noun} of {began}, {}{}",
@@ -188,6 +222,10 @@ fn life(lifecycle: &Lifecycle) -> String {
         field("protected", lifecycle.is_protected.then_some("yes")),
         field("expires", lifecycle.expires_at_ms.map(timestamp)),
         field("operation", operation),
+        field(
+            "note",
+            lifecycle.operation.iter().flat_map(|operation| &operation.notes),
+        ),
     ]
     .concat()
 }

@@ -11,11 +11,12 @@ use operations::followed::{Followed, check_nodes};
 use serde::Serialize;
 use types::{ShareCount, VolumeId, VolumeName};
 
-use super::seed::RestoredSeed;
 use super::{Volumes, label, own_config};
 use crate::commands::archive::Source;
+use crate::commands::archive::interrupt::interruptible;
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
+use operations::follower::seed::RestoredSeed;
 
 #[derive(Args, Debug)]
 #[command(
@@ -63,7 +64,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &Create) -> Result<bool> 
         "leave out --volume: --of names the source, and --name the follower"
     );
     let mut there = Invocation {
-        nodes: Some(&command.source),
+        nodes: Some(command.source.as_str().into()),
         ..invocation.clone()
     };
     if let Some(of) = &command.of {
@@ -72,7 +73,7 @@ pub async fn run(invocation: &Invocation<'_>, command: &Create) -> Result<bool> 
     let source = Followed::locate(there.context()).await?;
     there.volume = Some(source.located.volume);
     let name = command.name.clone().or_else(|| source.located.name().cloned());
-    let seed = RestoredSeed::open(invocation, &source, name.clone(), None)?;
+    let seed = RestoredSeed::open(invocation.context(), &source, name.clone(), None)?;
     if !seed.is_begun()
         && let Some(created) = find_created(invocation, source.located.volume, name.as_ref()).await?
     {
@@ -87,8 +88,10 @@ pub async fn run(invocation: &Invocation<'_>, command: &Create) -> Result<bool> 
         new_token: command.new_token.clone(),
         shares: command.shares.or(inherited),
         without_archive: command.without_archive,
+        is_temporary: false,
     };
-    let restored = seed.restore(archive, &request, None).await.map_err(explain)?;
+    let restored = interruptible(seed.restore(archive, &request, None)).await;
+    let restored = restored.map_err(|error| explain(seed.journal.with_next_steps(error)))?;
     let created = Created {
         volume: restored.volume,
         name,

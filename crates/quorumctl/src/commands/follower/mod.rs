@@ -1,35 +1,26 @@
 //! `quorumctl follower`: a volume in a second region. `--nodes` names the region whose volume the command is about.
 
-mod checks;
 mod create;
 pub mod guards;
 mod rejoin;
 mod remove;
 mod run;
-mod seed;
 mod set;
 mod status;
 mod switchover;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::Subcommand;
-use client::{
-    ClientConfig, DeleteError, Deleted, HeldVolume, LocatedVolume, NodeWatch, VolumeList, delete_volume,
-    locate_volume,
-};
-use quorum::follow::Taker;
-use types::{Owner, SourceVolume, VolumeId};
+use client::{ClientConfig, LocatedVolume, NodeWatch, VolumeList};
+use operations::follower::label;
+use types::SourceVolume;
 
 pub use remove::leave_source;
 
 use crate::invocation::Invocation;
-
-/// How long a deletion tries to take a follower from its relay.
-const TAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand, Debug)]
 pub enum FollowerCommand {
@@ -72,15 +63,7 @@ pub async fn run(
 
 /// Returns how to reach a source. Its credentials are found as if its nodes and UUID had been given on the command line.
 fn source_config(invocation: &Invocation<'_>, source: &SourceVolume) -> Result<ClientConfig> {
-    let nodes = source.nodes.join(",");
-    let there = Invocation {
-        nodes: Some(&nodes),
-        volume: Some(source.volume),
-        ..invocation.clone()
-    };
-    there
-        .config()
-        .with_context(|| format!("the source {}", source.volume))
+    operations::follower::source_config(invocation.context(), source)
 }
 
 /// Returns how to reach a volume of these nodes.
@@ -90,38 +73,6 @@ fn own_config(invocation: &Invocation<'_>, located: &LocatedVolume) -> Result<Cl
         ..invocation.clone()
     };
     own.config()
-}
-
-/// Returns the owner of this process's epochs.
-fn owner(command: &str) -> Owner {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let (host, process) = (host.trim(), std::process::id());
-    HeldVolume::owner(format!(
-        "quorumctl follower {command} on {host}, process {process}"
-    ))
-}
-
-/// Deletes a volume. A follower is taken first, or its relay would replace the segments that go first.
-pub async fn delete_unhealed(config: &ClientConfig, volume: VolumeId) -> Result<Deleted, DeleteError> {
-    let located = locate_volume(config).await;
-    let is_relayed = located.is_ok_and(|it| it.membership.source().is_some() && it.has_write_quorum());
-    if !is_relayed {
-        return delete_volume(config, volume).await;
-    }
-    let owner = owner("delete");
-    let taking = HeldVolume::take(config, &owner, Taker::Tool, true);
-    let held = tokio::time::timeout(TAKE_TIMEOUT, taking).await;
-    let mut deleted = delete_volume(config, volume).await?;
-    // Without its members the relay heals no further, so a second pass finds all that it has made.
-    if !matches!(held, Ok(Ok(_)))
-        && let Ok(again) = delete_volume(config, volume).await
-    {
-        deleted.segments += again.segments;
-        deleted.remaining.extend(again.remaining);
-        deleted.remaining.sort();
-        deleted.remaining.dedup();
-    }
-    Ok(deleted)
 }
 
 /// Lists the volumes of `--volume`, or of all the user's tokens, without opening any.
@@ -163,11 +114,4 @@ impl Volumes {
         volumes.dedup_by_key(|located| located.volume);
         Ok(volumes)
     }
-}
-
-/// Returns a volume's name, or else its UUID.
-fn label(located: &LocatedVolume) -> String {
-    located
-        .name()
-        .map_or_else(|| located.volume.to_string(), ToString::to_string)
 }

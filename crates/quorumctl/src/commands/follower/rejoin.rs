@@ -1,36 +1,16 @@
 //! `quorumctl follower rejoin`: makes a volume follow the primary of another region.
-//!
-//! ```text
-//!  fence ─┬─ its log ends at or below the fork ─▶ done
-//!         └─ clone the lost log ─▶ seed a successor at the fork ─▶ name it ─▶ delete the old volume
-//! ```
-//! Nothing is rewound: the old pages are past the fork, and the old archive has the lost WAL under the names that new WAL needs.
-//! Each step begins only when the one before is complete, so the nodes tell a repeated command where to continue.
-//!
-//! * `choose`: the two volumes that the command is about
-//! * `new_volume`: the UUIDs and tokens of the volumes that it creates
-//! * `replace`: the steps for a volume whose log has diverged
-//! * `lost_commits`: what the source lacks
 
 mod choose;
-mod lost_commits;
-mod new_volume;
-mod replace;
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 use clap::Args;
-use client::{ClientConfig, HeldVolume, LocatedVolume, Switchover, locate_volume, observe_volume};
-use operations::followed::{Followed, check_nodes};
-use quorum::follow::{Taker, demoted};
-use serde::Serialize;
-use types::{Lineage, Lsn, VolumeId, VolumeName};
+use operations::follower::rejoin::{self, Rejoined, Request};
+use types::{VolumeId, VolumeName};
 
-use self::lost_commits::LostCommits;
-use self::replace::Replacement;
-use super::{label, own_config, owner};
 use crate::commands::archive::Source;
+use crate::commands::archive::interrupt::interruptible;
 use crate::invocation::Invocation;
 use crate::output::{bytes, print_json, print_text};
 
@@ -60,73 +40,17 @@ pub struct Rejoin {
     clone_token: Option<PathBuf>,
 }
 
-#[derive(Serialize, Debug)]
-struct Rejoined {
-    /// The volume that follows the source now.
-    volume: VolumeId,
-    name: Option<VolumeName>,
-    source: VolumeId,
-    /// The volume that it has replaced, and the nodes that may still keep that one.
-    replaced: Option<VolumeId>,
-    remaining: Vec<String>,
-    /// `None` if nothing is lost, or if an earlier command has begun to delete the old volume.
-    lost: Option<Lost>,
-}
-
-/// The clone with the log that the source lacks.
-#[derive(Serialize, Debug)]
-struct Lost {
-    volume: VolumeId,
-    name: Option<VolumeName>,
-    fork_lsn: String,
-    bytes: u64,
-    /// `None` if that log could not be read.
-    commits: Option<LostCommits>,
-}
-
-/// The log of a fenced volume.
-#[derive(Clone, Copy)]
-struct Fenced {
-    end: Lsn,
-    /// The end of what it has in common with the source's.
-    fork: Lsn,
-}
-
 /// `volume` is the text of `--volume`, which names two volumes while one replaces the other.
 pub async fn run(invocation: &Invocation<'_>, command: &Rejoin, volume: Option<&str>) -> Result<bool> {
-    let (old, source) = choose::volumes(invocation, command, volume).await?;
-    let config = own_config(invocation, &old)?;
-    let old = locate_volume(&config).await?;
-    check_nodes(&old.reports)?;
-    let replacement = Replacement {
-        invocation,
-        command,
-        old: &old,
-        config: &config,
-        source: &source,
+    let request = Request {
+        undo_promotion: command.undo_promotion,
+        archive: command.archive.get(),
+        new_token: command.new_token.clone(),
+        clone_token: command.clone_token.clone(),
     };
-    let outcome = async {
-        if let Some(rejoined) = replacement.finish_deletion().await? {
-            return Ok(rejoined);
-        }
-        let lineage = primary_lineage(&source).await?;
-        check_lineage(&old, &lineage, command.undo_promotion)?;
-        let fenced = fence(&config, &source, &lineage).await?;
-        if fenced.end > fenced.fork {
-            let replaced = replacement.run(fenced).await;
-            return replaced
-                .context("the volume is fenced, but does not follow its source yet; repeat the command");
-        }
-        Ok(Rejoined {
-            volume: old.volume,
-            name: old.name().cloned(),
-            source: source.located.volume,
-            replaced: None,
-            remaining: Vec::new(),
-            lost: None,
-        })
-    };
-    let rejoined = outcome.await?;
+    let (old, source) = choose::volumes(invocation, command, &request, volume).await?;
+    let context = invocation.context().with_volume(old.volume);
+    let rejoined = interruptible(rejoin::run(context, &request, &source)).await?;
     if let Some(replaced) = rejoined.replaced {
         super::leave_source(invocation, &source.source(), replaced).await;
     }
@@ -135,50 +59,6 @@ pub async fn run(invocation: &Invocation<'_>, command: &Rejoin, volume: Option<&
         false => print_text(&describe(&rejoined))?,
     }
     Ok(rejoined.remaining.is_empty())
-}
-
-/// Returns the lineage of a source whose role as the primary is settled.
-async fn primary_lineage(source: &Followed) -> Result<Lineage> {
-    let is_primary = Switchover::is_primary(&source.config, &owner("rejoin"))
-        .await
-        .context("--source")?;
-    let observed = observe_volume(&source.config).await.context("--source")?;
-    ensure!(
-        is_primary && observed.membership.source().is_none(),
-        "the source {} is not a primary, but a follower: give the primary's nodes with --source",
-        label(&source.located)
-    );
-    Ok(observed.membership.lineage(observed.volume))
-}
-
-fn check_lineage(old: &LocatedVolume, source: &Lineage, may_undo: bool) -> Result<()> {
-    let own = old.membership.lineage(old.volume);
-    ensure!(
-        own.common_end(source).is_valid(),
-        "{} and the source have no log in common: use quorumctl follower create",
-        label(old)
-    );
-    let is_later = own != *source && own.history().entries().starts_with(source.history().entries());
-    ensure!(
-        may_undo || !is_later,
-        "{} has the log of a later promotion than the source, so --nodes and --source may be swapped. Nothing was changed. To give that promotion up, add --undo-promotion",
-        label(old)
-    );
-    Ok(())
-}
-
-/// Makes the volume a follower of `source`, so that no server writes to it again.
-async fn fence(config: &ClientConfig, source: &Followed, lineage: &Lineage) -> Result<Fenced> {
-    let mut held = HeldVolume::take(config, &owner("rejoin"), Taker::Tool, true).await?;
-    let role = demoted(&held.attachment, source.source());
-    let fenced = Fenced {
-        end: held.attachment.vdl,
-        fork: role.lineage.common_end(lineage),
-    };
-    let settled = held.settle(role).await;
-    held.release().await;
-    settled?;
-    Ok(fenced)
 }
 
 fn describe(rejoined: &Rejoined) -> String {

@@ -13,8 +13,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use types::{SourceVolume, VolumeId};
 
-use super::{Volumes, label, own_config, owner, source_config};
+use super::{Volumes, label, own_config, source_config};
 use crate::invocation::Invocation;
+use operations::follower::owner;
 
 /// How often to look for followers.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -103,7 +104,7 @@ async fn relay(
             let relay = Relay {
                 follower: follower.with_members(&located.membership),
                 source,
-                owner: owner("run"),
+                owner: owner(invocation.context(), "run"),
                 replace_after: Some(command.replace_after.0).filter(|time| !time.is_zero()),
             };
             relay.run(stop, &log).await;

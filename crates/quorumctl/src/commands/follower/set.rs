@@ -12,10 +12,10 @@ use serde::Serialize;
 use serde_json::json;
 use types::VolumeId;
 
-use super::checks::check_support;
 use super::{label, own_config, source_config};
 use crate::invocation::Invocation;
 use crate::output::{print_json, print_text};
+use operations::follower::checks::check_support;
 
 /// The longest bound to accept.
 const MAX_LOSS: Duration = Duration::from_hours(24);

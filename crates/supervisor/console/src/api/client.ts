@@ -41,9 +41,14 @@ export async function change(method: "POST" | "PATCH" | "DELETE", path: string, 
   }
 }
 
-/** Sends JSON to a route that changes nothing. */
+/** Sends JSON, and returns the answer. */
 export async function ask<T>(path: string, body: string): Promise<T> {
   return (await (await request(path, { method: "POST", body })).json()) as T;
+}
+
+/** Sends or fetches a part of a dump. */
+export async function transfer(method: "PUT" | "GET", path: string, body?: Blob) {
+  return (await request(path, { method, body })).blob();
 }
 
 async function request(path: string, options: RequestInit) {

@@ -8,8 +8,10 @@ import { Choice, Notice } from "../ui/basics";
 
 const COPIED_MS = 2000;
 
+type Kind = "uri" | "reader_uri";
+
 export function Connect({ database }: { database: Database }) {
-  const [kind, setKind] = useState<keyof Access>("uri");
+  const [kind, setKind] = useState<Kind>("uri");
   const [revealed, reveal] = useState<Access | null>(null);
   const [isCopied, setCopied] = useState(false);
   const task = useTask();
@@ -29,11 +31,7 @@ export function Connect({ database }: { database: Database }) {
   return (
     <section class="card" aria-label="Connect">
       <div class="row">
-        <Choice<keyof Access>
-          options={{ Writer: "uri", Readers: "reader_uri" }}
-          value={kind}
-          onChange={setKind}
-        />
+        <Choice<Kind> options={{ Writer: "uri", Readers: "reader_uri" }} value={kind} onChange={setKind} />
         <code class="uri">{(revealed ?? database)[kind]}</code>
         <button onClick={() => task.run(toggle)}>{revealed ? "Hide password" : "Show password"}</button>
         <button

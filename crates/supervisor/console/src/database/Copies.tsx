@@ -47,10 +47,10 @@ function Growth({ quota_bytes, quota_used_bytes, activity, obstacle }: Layout) {
     <>
       <Notice tone="busy">{activity && capitalize(activity)}</Notice>
       <Notice tone="warn">{obstacle && capitalize(obstacle)}</Notice>
-      {quota_bytes !== null && (
+      {quota_bytes != null && (
         <p>
           Quota: {bytes(quota_bytes)}
-          {quota_used_bytes !== null && `, of which ${bytes(quota_used_bytes)} are used`}
+          {quota_used_bytes != null && `, of which ${bytes(quota_used_bytes)} are used`}
         </p>
       )}
     </>

@@ -15,8 +15,13 @@ const SPANS_MS = { "5 min": 300_000, "1 hour": 3_600_000, "1 day": 86_400_000 };
 
 const PLOTS: { title: string; unit: string; empty?: string; value: (sample: Sample) => number | null }[] = [
   { title: "Commits", unit: "/ s", value: (sample) => sample.commits_per_second },
-  { title: "Commit latency", unit: "ms", empty: "No commits", value: (sample) => sample.commit_latency_ms },
-  { title: "Replica lag", unit: "ms", empty: "No replicas", value: (sample) => sample.lag_ms },
+  {
+    title: "Commit latency",
+    unit: "ms",
+    empty: "No commits",
+    value: (sample) => sample.commit_latency_ms ?? null,
+  },
+  { title: "Replica lag", unit: "ms", empty: "No replicas", value: (sample) => sample.lag_ms ?? null },
   { title: "CPU", unit: "cores", value: (sample) => sample.cpu_cores },
   { title: "Memory", unit: "MB", value: (sample) => sample.memory_bytes / 2 ** 20 },
   { title: "Connections", unit: "", value: (sample) => sample.connections },

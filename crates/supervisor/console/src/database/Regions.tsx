@@ -5,7 +5,7 @@ import { bytes, duration } from "../format";
 import { Badge, Card, Notice, Table } from "../ui/basics";
 
 export function Regions({ database: { regions } }: { database: Database }) {
-  const { source, followers } = regions;
+  const { source, followers = [] } = regions ?? {};
   if (!source && followers.length === 0) return null;
   const messages = [source, ...followers].map((other) => other?.relay.message);
   return (

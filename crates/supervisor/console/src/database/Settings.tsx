@@ -57,6 +57,21 @@ export function Settings({ database, open }: { database: Database; open: (dialog
         </Card>
       </div>
       <div class="pair">
+        <Card title="Version and export" aside={`PostgreSQL ${database.postgres}`}>
+          <div class="row">
+            <button onClick={() => open("upgrade")}>Upgrade</button>
+            <button onClick={() => open("export")}>Export</button>
+          </div>
+        </Card>
+        <Card title="Recovery">
+          <div class="row">
+            <button onClick={() => open("drill")}>Run a drill</button>
+            <button onClick={() => open("rebuild")}>Rebuild</button>
+            <button onClick={() => open("rejoin")}>Rejoin</button>
+          </div>
+        </Card>
+      </div>
+      <div class="pair">
         <Lifetime path={path} lifecycle={database.lifecycle} />
         <Card title="Deletion">
           <p class="muted">
@@ -104,7 +119,7 @@ function Lifetime({ path, lifecycle }: { path: string; lifecycle: Lifecycle }) {
     <Card title="Lifetime">
       <Form action="Save lifetime" done="Saved." onSubmit={save}>
         <Checkbox
-          label="Refuse to delete, rename, restore or reset it"
+          label="Refuse to delete or rename it, or to replace its data"
           name="protected"
           defaultChecked={initial.is_protected}
         />

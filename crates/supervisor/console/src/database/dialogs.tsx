@@ -6,7 +6,17 @@ import type { Database } from "../api/messages";
 import { link } from "../tree";
 import { Checkbox, Dialog, Field, text } from "../ui/forms";
 import { QuotaField, readQuota, readShares, ShareFields } from "./layout";
-import { RenameDialog, ReplaceDialog, ResetDialog, UndoDialog } from "./operations";
+import { ExportDialog } from "./moves";
+import {
+  CutoverDialog,
+  OperationDialog,
+  plainDialog,
+  RejoinDialog,
+  RenameDialog,
+  ResetDialog,
+  UndoDialog,
+  UpgradeDialog,
+} from "./operations";
 import { CapacityFields, readCapacity } from "./policy";
 
 interface Props {
@@ -21,6 +31,14 @@ export const DIALOGS = {
   reset: ResetDialog,
   undo: UndoDialog,
   rename: RenameDialog,
+  cutover: CutoverDialog,
+  export: ExportDialog,
+  upgrade: UpgradeDialog,
+  drill: plainDialog("Run a drill", { drill: {} }),
+  rebuild: plainDialog("Rebuild", { rebuild: {} }),
+  switchover: plainDialog("Switch over", { switchover: {} }),
+  promote: plainDialog("Promote", { promote: {} }),
+  rejoin: RejoinDialog,
   failover: FailoverDialog,
   stop: StopDialog,
   password: PasswordDialog,
@@ -48,6 +66,7 @@ export function CreateDialog({ databases, onClose }: Omit<Props, "database">) {
     create("databases", form, databases, {
       policy: readCapacity(form),
       postgres: Number(text(form, "postgres")) || null,
+      locale: { name: text(form, "locale").trim() || null, encoding: text(form, "encoding").trim() || null },
       quota_bytes: readQuota(form) || null,
       ...readShares(form),
     });
@@ -60,6 +79,17 @@ export function CreateDialog({ databases, onClose }: Omit<Props, "database">) {
           <small>Empty fields get the defaults. You can change the capacity later.</small>
           <Field label="Major version of PostgreSQL" name="postgres" type="number" min={1} />
           <CapacityFields />
+        </div>
+      </details>
+      <details>
+        <summary>Locale</summary>
+        <div class="stack">
+          <Field
+            label="Locale"
+            name="locale"
+            hint="Such as en_US.UTF-8 or icu:de-DE. The default is C.UTF-8."
+          />
+          <Field label="Encoding" name="encoding" hint="The default is that of the locale." />
         </div>
       </details>
       <details>
@@ -119,9 +149,9 @@ function RestoreDialog({ database: { name }, databases, onClose }: Props) {
   );
   if (isInPlace) {
     return (
-      <ReplaceDialog action={time ? { restore: { time } } : null} {...{ title, name, onClose }}>
+      <OperationDialog action={time ? { restore: { time } } : null} {...{ title, name, onClose }}>
         {fields}
-      </ReplaceDialog>
+      </OperationDialog>
     );
   }
   const submit = (form: FormData) => create(`databases/${name}/branches`, form, databases, { time });
@@ -207,7 +237,8 @@ function DeleteDialog({ database: { name }, onClose }: Props) {
       onClose={onClose}
     >
       <p>
-        This deletes all copies of its data from the storage nodes, and cannot be undone. Its branches stay.
+        This deletes all copies of its data from the storage nodes, and only an archive can bring it back. Its
+        branches stay.
       </p>
       <Field label={`Type “${name}” to confirm`} onInput={(event) => setTyped(event.currentTarget.value)} />
     </Dialog>

@@ -31,7 +31,7 @@ interface Props {
 export function DatabasePage(props: Props) {
   const { database, databases } = props;
   const { name, state, pending_restart, lifecycle } = database;
-  const isFollower = database.regions.role === "follower";
+  const isFollower = database.regions?.role === "follower";
   const [dialog, open] = useState<DialogName | null>(null);
   const starting = useTask();
   const start = () => starting.run(() => change("POST", `databases/${name}/start`));
@@ -61,6 +61,8 @@ export function DatabasePage(props: Props) {
           >
             Fail over
           </button>
+          {isFollower && <button onClick={() => open("switchover")}>Switch over</button>}
+          {isFollower && <button onClick={() => open("promote")}>Promote</button>}
           {state !== "stopped" && <button onClick={() => open("stop")}>Stop</button>}
           {lifecycle.former_state && <button onClick={() => open("undo")}>Return to this state</button>}
           {(state === "stopped" || state === "sleeping") && !lifecycle.former_state && (
@@ -78,11 +80,11 @@ export function DatabasePage(props: Props) {
         ))}
       </nav>
       <Notice>{database.problem ?? (state !== "awake" && starting.error)}</Notice>
-      <LifecycleNotices database={database} />
+      <LifecycleNotices database={database} onCutover={() => open("cutover")} />
       {pending_restart.length > 0 && (
         <Notice tone="busy">These parameters change at the next start: {pending_restart.join(", ")}</Notice>
       )}
-      {tab === "overview" && <Overview {...props} />}
+      {tab === "overview" && !lifecycle.is_placeholder && <Overview {...props} />}
       {tab === "logs" && <Logs database={database} />}
       {tab === "settings" && <Settings database={database} open={open} />}
       {Dialog && <Dialog database={database} databases={databases} onClose={() => open(null)} />}

@@ -3,19 +3,33 @@
 import { useState } from "preact/hooks";
 import type { Compute, Database, Finding } from "../api/messages";
 import { CreateDialog } from "../database/dialogs";
+import { FollowDialog, ImportDialog, UndeleteDialog } from "../database/moves";
 import { DASH, bytes, duration, number } from "../format";
 import { type Row, link, tree } from "../tree";
 import { Badge, Card, Figures, Indent, Notice, Table, Title } from "../ui/basics";
+
+const DIALOGS = {
+  create: CreateDialog,
+  import: ImportDialog,
+  undelete: UndeleteDialog,
+  follow: FollowDialog,
+};
 
 const total = (computes: Compute[], key: "connections" | "cpu_cores" | "memory_bytes") =>
   computes.reduce((sum, compute) => sum + compute[key], 0);
 
 export function Databases({ databases, findings }: { databases: Database[]; findings: Finding[] }) {
-  const [isCreating, setCreating] = useState(false);
+  const [dialog, open] = useState<keyof typeof DIALOGS | null>(null);
+  const Dialog = dialog && DIALOGS[dialog];
   const create = (
-    <button class="primary" onClick={() => setCreating(true)}>
-      New database
-    </button>
+    <div class="row">
+      <button onClick={() => open("import")}>Import</button>
+      <button onClick={() => open("undelete")}>Undelete</button>
+      <button onClick={() => open("follow")}>Follow</button>
+      <button class="primary" onClick={() => open("create")}>
+        New database
+      </button>
+    </div>
   );
   return (
     <>
@@ -44,7 +58,7 @@ export function Databases({ databases, findings }: { databases: Database[]; find
           </small>
         </div>
       )}
-      {isCreating && <CreateDialog databases={databases} onClose={() => setCreating(false)} />}
+      {Dialog && <Dialog databases={databases} onClose={() => open(null)} />}
     </>
   );
 }
@@ -90,7 +104,7 @@ export function DatabaseTable({ rows }: { rows: Row[] }) {
             </td>
             <td>
               <Badge status={database.state} />{" "}
-              {database.regions.role === "follower" && <Badge status="follower" />}
+              {database.regions?.role === "follower" && <Badge status="follower" />}
             </td>
             <td>{bytes(usage.storage_bytes)}</td>
             <td>{computes.length > 0 ? number(total(computes, "connections")) : DASH}</td>

@@ -17,6 +17,14 @@ impl Page {
         }
     }
 
+    /// The schemas from which the console's build makes its types.
+    pub fn console_schemas(document: &serde_json::Value) -> Page {
+        Page {
+            path: "crates/supervisor/console/schemas.json".to_owned(),
+            text: format!("{:#}\n", document["components"]["schemas"]),
+        }
+    }
+
     /// Adds a heading, a paragraph or another block of Markdown, unless it is empty.
     pub fn add(&mut self, block: impl AsRef<str>) {
         if !block.as_ref().is_empty() {

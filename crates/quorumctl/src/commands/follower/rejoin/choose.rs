@@ -6,22 +6,20 @@ use operations::followed::Followed;
 use types::{VolumeId, VolumeName};
 
 use super::Rejoin;
-use super::new_volume::successor_of;
 use crate::commands::follower::{Volumes, label};
 use crate::invocation::Invocation;
-
-pub fn system_identifier(located: &LocatedVolume) -> Option<u64> {
-    located.holders().find_map(|(_, status)| status.system_identifier)
-}
+use operations::follower::rejoin::{Request, successor_of};
+use operations::follower::system_identifier;
 
 /// Returns the volume of `--nodes`, and the source. While a volume's successor exists beside it, the former is meant.
 pub async fn volumes(
     invocation: &Invocation<'_>,
     command: &Rejoin,
+    request: &Request,
     volume: Option<&str>,
 ) -> Result<(LocatedVolume, Followed)> {
     let mut there = Invocation {
-        nodes: Some(&command.source),
+        nodes: Some(command.source.as_str().into()),
         ..invocation.clone()
     };
     if let Some(of) = &command.of {
@@ -30,7 +28,7 @@ pub async fn volumes(
     let mut sources = Volumes::default().list(&there).await.context("--source")?;
     let mut own = Volumes::default().list(invocation).await?;
     if let Some(text) = volume {
-        retain_named(&mut own, text, command).context("--volume")?;
+        retain_named(&mut own, text, request).context("--volume")?;
     }
     let is_related = |one: &LocatedVolume, other: &LocatedVolume| {
         one.volume != other.volume
@@ -39,7 +37,7 @@ pub async fn volumes(
     };
     own.retain(|old| sources.iter().any(|source| is_related(old, source)));
     for old in Vec::from_iter(own.iter().map(|old| old.volume)) {
-        let successor = successor_of(old, command)?;
+        let successor = successor_of(old, request)?;
         own.retain(|other| other.volume == old || other.volume != successor);
     }
     let old = match own.as_slice() {
@@ -61,11 +59,11 @@ pub async fn volumes(
 }
 
 /// A UUID also stands for the volume that has replaced it, so that the command can be repeated.
-fn retain_named(volumes: &mut Vec<LocatedVolume>, text: &str, command: &Rejoin) -> Result<()> {
+fn retain_named(volumes: &mut Vec<LocatedVolume>, text: &str, request: &Request) -> Result<()> {
     let all = labels(volumes);
     match text.parse().map(VolumeId) {
         Ok(volume) => {
-            let meant = [volume, successor_of(volume, command)?];
+            let meant = [volume, successor_of(volume, request)?];
             volumes.retain(|located| meant.contains(&located.volume));
         }
         Err(_) => {

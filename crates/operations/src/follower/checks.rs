@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use client::{ClientConfig, LocatedVolume, NodeReport, ServerList, load_slots, observe_volume, read_wal};
-use operations::archive::health::archive_health;
 use quorum::follow::FollowerState;
 use token::Role;
+
+use crate::Context;
+use crate::archive::health::archive_health;
 
 /// The most lag with which to begin, because the database has no writer until the follower has caught up.
 const MAX_LAG: Duration = Duration::from_secs(5);
@@ -34,14 +36,14 @@ pub fn check_relay(follower: &LocatedVolume) -> Result<()> {
 }
 
 /// Checks that the follower could protect the data by itself.
-pub fn check_archive(follower: &LocatedVolume) -> Result<()> {
+pub fn check_archive(context: Context<'_>, follower: &LocatedVolume) -> Result<()> {
     let health = archive_health(follower);
     ensure!(
         health.is_restorable == Some(true),
         "the follower has no archive from which it could be restored: see quorumctl archive status, with --wait if the follower is new"
     );
     if let Some(problem) = health.problem {
-        eprintln!("quorumctl: warning: the follower's archive: {problem}");
+        context.warn(format!("warning: the follower's archive: {problem}"));
     }
     Ok(())
 }

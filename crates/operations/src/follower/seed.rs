@@ -2,35 +2,33 @@
 
 use anyhow::Result;
 use archive::VolumeArchive;
-use operations::archive::journal::Journal;
-use operations::archive::restore::{Request, Restored, Restoring};
-use operations::followed::Followed;
 use types::{VolumeId, VolumeName};
 
-use crate::commands::archive::interrupt::interruptible;
-use crate::commands::archive::restore::with_next_steps;
-use crate::invocation::Invocation;
+use crate::Context;
+use crate::archive::journal::Journal;
+use crate::archive::restore::{Request, Restored, Restoring};
+use crate::followed::Followed;
 
 /// A seed that is restored from an archive.
 pub struct RestoredSeed<'a> {
-    invocation: &'a Invocation<'a>,
+    context: Context<'a>,
     source: &'a Followed,
     name: Option<VolumeName>,
-    journal: Journal,
+    pub journal: Journal,
 }
 
 impl<'a> RestoredSeed<'a> {
     /// Locks the journal of the seed with this name, or of the one that replaces the volume `replaced`.
     pub fn open(
-        invocation: &'a Invocation<'a>,
+        context: Context<'a>,
         source: &'a Followed,
         name: Option<VolumeName>,
         replaced: Option<VolumeId>,
     ) -> Result<RestoredSeed<'a>> {
-        let command = (invocation.addresses()?, source.located.volume, &name, replaced);
-        let journal = Journal::open(invocation.context(), &format!("follower {command:?}"))?;
+        let command = (context.config()?.nodes, source.located.volume, &name, replaced);
+        let journal = Journal::open(context, &format!("follower {command:?}"))?;
         Ok(RestoredSeed {
-            invocation,
+            context,
             source,
             name,
             journal,
@@ -50,7 +48,7 @@ impl<'a> RestoredSeed<'a> {
         new_volume: Option<uuid::Uuid>,
     ) -> Result<Restored> {
         let restoring = Restoring {
-            context: self.invocation.context(),
+            context: self.context,
             request,
             archive,
             name: self.name.clone(),
@@ -58,11 +56,12 @@ impl<'a> RestoredSeed<'a> {
             drill: None,
             follows: Some(self.source),
         };
-        let outcome = interruptible(restoring.run(&self.journal)).await;
-        let restored = outcome.map_err(|error| with_next_steps(error, &self.journal))?;
+        let restored = restoring.run(&self.journal).await?;
         self.journal.remove()?;
         for node in &restored.missing_nodes {
-            eprintln!("quorumctl: the follower has no segment on {node} yet; its relay repairs that");
+            self.context.warn(format!(
+                "the follower has no segment on {node} yet; its relay repairs that"
+            ));
         }
         Ok(restored)
     }

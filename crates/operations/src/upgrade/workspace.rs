@@ -78,6 +78,12 @@ impl Workspace {
 
 impl Drop for Workspace {
     fn drop(&mut self) {
+        // The server of the import leaves this in shared memory.
+        if !self.results.is_empty()
+            && let Ok(table) = pgdata::presence_table_path(&self.pgdata)
+        {
+            drop(remove_tree(&table));
+        }
         let results = self
             .results
             .iter()
@@ -87,9 +93,8 @@ impl Drop for Workspace {
             .map(|entry| entry.path())
             .chain([self.sockets.clone(), self.temporary.clone()])
         {
-            if let Err(error) = remove_tree(&path) {
-                eprintln!("quorumctl: {error}");
-            }
+            // The next upgrade names a directory that remains.
+            drop(remove_tree(&path));
         }
     }
 }

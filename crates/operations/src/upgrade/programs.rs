@@ -147,26 +147,53 @@ impl Programs {
         })
     }
 
-    /// Runs the new server for its import. No client can reach it, and it starts no subscription.
+    /// Collects the planner's statistics in the new cluster, which `pg_upgrade` leaves out in whole or in part.
+    pub fn analyze(&self, workspace: &Workspace, superuser: &str) -> Result<()> {
+        let jobs = std::thread::available_parallelism().map_or(1, usize::from);
+        let mut vacuumdb = self.command("vacuumdb");
+        vacuumdb
+            .args([
+                "--all",
+                "--analyze-only",
+                "--jobs",
+                &jobs.to_string(),
+                "--username",
+                superuser,
+                "--host",
+            ])
+            .arg(&workspace.sockets)
+            .env(
+                "PGOPTIONS",
+                "-c statement_timeout=0 -c default_transaction_read_only=off -c role=none",
+            );
+        self.pg_ctl(workspace, "start")?;
+        let outcome = output(&mut vacuumdb);
+        self.pg_ctl(workspace, "stop").and(outcome).map(drop)
+    }
+
+    /// Runs the new server for its import.
     pub fn start_and_stop(&self, workspace: &Workspace) -> Result<()> {
+        self.pg_ctl(workspace, "start")?;
+        self.pg_ctl(workspace, "stop")
+    }
+
+    /// No client can reach the server, and it starts no subscription.
+    fn pg_ctl(&self, workspace: &Workspace, action: &str) -> Result<()> {
         let log = workspace.temporary.join("import.log");
         let options = format!(
             "--options=-c listen_addresses= -c max_logical_replication_workers=0 -c autovacuum=off -k {}",
             workspace.sockets.display()
         );
-        for action in ["start", "stop"] {
-            let mut pg_ctl = self.command("pg_ctl");
-            pg_ctl.args([action, "--silent", IMPORT_TIMEOUT, &options]);
-            output(
-                pg_ctl
-                    .arg("--pgdata")
-                    .arg(&workspace.pgdata)
-                    .arg("--log")
-                    .arg(&log),
-            )
-            .map_err(|error| anyhow!("{error:#}{}", quote(&log)))?;
-        }
-        Ok(())
+        let mut pg_ctl = self.command("pg_ctl");
+        pg_ctl.args([action, "--silent", IMPORT_TIMEOUT, &options]);
+        pg_ctl
+            .arg("--pgdata")
+            .arg(&workspace.pgdata)
+            .arg("--log")
+            .arg(&log);
+        output(&mut pg_ctl)
+            .map(drop)
+            .map_err(|error| anyhow!("{error:#}{}", quote(&log)))
     }
 }
 

@@ -2,46 +2,48 @@
 //!
 //! The follower is begun only when the clone is complete, and the old volume is deleted only when both are.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use archive::{ArchiveError, Target, Timestamp};
 use client::{
     ClientConfig, CloneError, CloneIdentity, LocatedVolume, NewClone, clone_volume_as, copy_quota,
     locate_volume, rename_volume,
 };
-use operations::archive::restore::Request;
-use operations::followed::Followed;
 use quorum::QuorumSet;
 use quorum::fork::ForkError;
 use types::{Lsn, Replication, VolumeName};
 
 use super::lost_commits::LostCommits;
 use super::new_volume::{NewVolume, has_log};
-use super::{Fenced, Lost, Rejoin, Rejoined};
-use crate::commands::follower::delete_unhealed;
-use crate::commands::follower::label;
-use crate::commands::follower::seed::RestoredSeed;
-use crate::invocation::Invocation;
+use super::{Fenced, Lost, Rejoined};
+use crate::Context;
+use crate::archive::restore::Request;
+use crate::followed::Followed;
+use crate::follower::seed::RestoredSeed;
+use crate::follower::{delete_unhealed, label};
 
 /// How much of the old name to keep in that of the clone, which has room for date and number then.
 const NAME_CHARACTERS: usize = 42;
 
 pub struct Replacement<'a> {
-    pub invocation: &'a Invocation<'a>,
-    pub command: &'a Rejoin,
-    pub old: &'a LocatedVolume,
+    pub context: Context<'a>,
+    pub request: &'a super::Request,
+    pub old: LocatedVolume,
     /// Names the old volume.
-    pub config: &'a ClientConfig,
+    pub config: ClientConfig,
     pub source: &'a Followed,
 }
 
 impl Replacement<'_> {
-    pub async fn run(&self, fenced: Fenced) -> Result<Rejoined> {
-        let successor = NewVolume::successor(self.old, self.config, self.command)?;
-        let clone = NewVolume::lost(self.old.volume, fenced.end, self.config, self.command)?;
+    /// Returns the successor and the clone, when both are complete.
+    pub(super) async fn prepare(&self, fenced: Fenced) -> Result<(NewVolume, Lost)> {
+        let successor = NewVolume::successor(&self.old, self.context, self.request)?;
+        let clone = NewVolume::lost(self.old.volume, fenced.end, self.context, self.request)?;
         let name = self.keep_lost(&clone, fenced.end).await?;
-        let commits = LostCommits::read(self.config, fenced.fork..fenced.end).await;
-        let commits =
-            commits.inspect_err(|error| eprintln!("quorumctl: could not count the lost commits: {error:#}"));
+        let commits = LostCommits::read(&self.config, fenced.fork..fenced.end).await;
+        let commits = commits.inspect_err(|error| {
+            self.context
+                .warn(format!("could not count the lost commits: {error:#}"))
+        });
         let lost = Lost {
             volume: clone.volume,
             name,
@@ -51,19 +53,19 @@ impl Replacement<'_> {
         };
         // This is said now, because a repeated command may no longer find the old log.
         let counted = lost.commits.as_ref().map(|commits| format!(": {commits}"));
-        eprintln!(
-            "quorumctl: the clone {} keeps the log after {}{}",
+        self.context.warn(format!(
+            "the clone {} keeps the log after {}{}",
             lost.volume,
             fenced.fork,
             counted.unwrap_or_default()
-        );
+        ));
         self.seed(&successor, fenced.fork).await?;
         ensure!(
             has_log(&locate_volume(&clone.config).await?, fenced.end),
             "too few segments of the clone {} have all of the log",
             clone.volume
         );
-        self.take_over(&successor, Some(lost)).await
+        Ok((successor, lost))
     }
 
     /// Deletes the rest of a volume that has a successor, and too few segments left to be taken.
@@ -77,7 +79,7 @@ impl Replacement<'_> {
         if QuorumSet::of(&self.old.membership).is_write_quorum(may_exist) {
             return Ok(None);
         }
-        let successor = NewVolume::successor(self.old, self.config, self.command)?;
+        let successor = NewVolume::successor(&self.old, self.context, self.request)?;
         match successor.find().await? {
             // It gets the name only when nothing but the deletion is left.
             Some(found) if found.name() == self.old.name() && has_log(&found, Lsn::INVALID) => {
@@ -89,7 +91,7 @@ impl Replacement<'_> {
 
     /// Returns the name of the complete clone.
     async fn keep_lost(&self, clone: &NewVolume, end: Lsn) -> Result<Option<VolumeName>> {
-        if let Some(found) = clone.find_complete(end).await? {
+        if let Some(found) = clone.find_complete(self.context, end).await? {
             return Ok(found.name().cloned());
         }
         let name = Some(self.lost_name().await?);
@@ -104,9 +106,14 @@ impl Replacement<'_> {
     async fn lost_name(&self) -> Result<VolumeName> {
         let (now, volumes) = (
             Timestamp::now().to_string(),
-            self.invocation.context().volumes().await?,
+            Context {
+                volume: None,
+                ..self.context
+            }
+            .volumes()
+            .await?,
         );
-        let stem = String::from_iter(label(self.old).chars().take(NAME_CHARACTERS));
+        let stem = String::from_iter(label(&self.old).chars().take(NAME_CHARACTERS));
         let first = format!("{stem}-lost-{}", now.split(' ').next().unwrap_or_default());
         let mut name: VolumeName = first.parse()?;
         for number in 2.. {
@@ -136,14 +143,18 @@ impl Replacement<'_> {
             system_identifier: new.system_identifier,
             replication,
         };
-        Ok(clone_volume_as(self.config, &clone, identity).await?.lsn)
+        Ok(clone_volume_as(&self.config, &clone, identity).await?.lsn)
     }
 
     /// Creates the successor, without a name.
     async fn seed(&self, successor: &NewVolume, fork: Lsn) -> Result<()> {
-        let seed = RestoredSeed::open(self.invocation, self.source, None, Some(self.old.volume))?;
+        let seed = RestoredSeed::open(self.context, self.source, None, Some(self.old.volume))?;
         if !seed.is_begun() {
-            if successor.find_complete(Lsn::INVALID).await?.is_some() {
+            if successor
+                .find_complete(self.context, Lsn::INVALID)
+                .await?
+                .is_some()
+            {
                 return Ok(());
             }
             let replication = self.source.replication_at(fork).await?;
@@ -155,9 +166,9 @@ impl Replacement<'_> {
                     reason: ForkError::TooOld { .. },
                     ..
                 }) => {
-                    eprintln!(
-                        "quorumctl: the nodes no longer keep the pages as of {fork}, so the follower is restored from their archive"
-                    );
+                    self.context.warn(format!(
+                        "the nodes no longer keep the pages as of {fork}, so the follower is restored from their archive"
+                    ));
                 }
                 cloned => return Ok(cloned.map(drop)?),
             }
@@ -171,10 +182,6 @@ impl Replacement<'_> {
     }
 
     async fn restore(&self, seed: &RestoredSeed<'_>, successor: &NewVolume, fork: Lsn) -> Result<()> {
-        let own = Invocation {
-            volume: Some(self.old.volume),
-            ..self.invocation.clone()
-        };
         let token = successor
             .config
             .transport
@@ -183,12 +190,13 @@ impl Replacement<'_> {
             .map(|token| token.path().to_owned());
         let shares = Some(self.old.membership.share_count).filter(|count| !count.is_one());
         let restore_to = async |lsn| {
-            let archive = self.command.archive.get().open(own.context()).await?;
+            let archive = self.request.archive.open(self.context).await?;
             let request = Request {
                 target: Target::Lsn(lsn),
                 new_token: token.clone(),
                 shares,
                 without_archive: true,
+                is_temporary: false,
             };
             let new_volume = token.is_none().then_some(successor.volume.0);
             seed.restore(archive, &request, new_volume).await.map(drop)
@@ -204,7 +212,7 @@ impl Replacement<'_> {
     }
 
     /// Gives the successor the quota and the name, and deletes the old volume.
-    async fn take_over(&self, successor: &NewVolume, lost: Option<Lost>) -> Result<Rejoined> {
+    pub async fn take_over(&self, successor: &NewVolume, lost: Option<Lost>) -> Result<Rejoined> {
         let (located, source) = (
             locate_volume(&successor.config).await?,
             self.source.located.volume,
@@ -220,13 +228,13 @@ impl Replacement<'_> {
             successor.volume
         );
         if lost.is_some() {
-            copy_quota(self.old, &successor.config).await?;
+            copy_quota(&self.old, &successor.config).await?;
         }
         let name = self.old.name();
         if let Some(name) = name.filter(|name| located.name() != Some(name)) {
             rename_volume(&located, name, &successor.config.transport).await?;
         }
-        let deleted = delete_unhealed(self.config, self.old.volume).await?;
+        let deleted = delete_unhealed(self.context, &self.config, self.old.volume).await?;
         Ok(Rejoined {
             volume: successor.volume,
             name: name.cloned(),

@@ -3,17 +3,17 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use client::{ClientConfig, LocatedVolume, VolumeList, delete_volume, locate_volume, probe};
-use operations::volume_tokens;
 use quorum::follow::rejoin;
 use quorum::segment::SegmentState;
 use quorum::shares::is_enough_for_new_volume;
 use token::TokenFile;
 use types::{Lsn, VolumeId};
 
-use super::Rejoin;
-use super::choose::system_identifier;
+use super::Request;
+use crate::follower::system_identifier;
+use crate::{Context, volume_tokens};
 
 /// How long the segments of an interrupted clone may take to get their log from each other.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,8 +28,8 @@ fn chosen(token: Option<&Path>, derived: VolumeId) -> Result<VolumeId> {
 }
 
 /// Returns the follower that replaces `old`.
-pub fn successor_of(old: VolumeId, command: &Rejoin) -> Result<VolumeId> {
-    chosen(command.new_token.as_deref(), rejoin::successor(old))
+pub fn successor_of(old: VolumeId, request: &Request) -> Result<VolumeId> {
+    chosen(request.new_token.as_deref(), rejoin::successor(old))
 }
 
 /// A volume that may not exist yet.
@@ -43,41 +43,41 @@ pub struct NewVolume {
 }
 
 impl NewVolume {
-    /// Returns the follower that replaces `old`, whose `config` this is.
-    pub fn successor(old: &LocatedVolume, config: &ClientConfig, command: &Rejoin) -> Result<NewVolume> {
-        let volume = successor_of(old.volume, command)?;
+    /// Returns the follower that replaces `old`.
+    pub fn successor(old: &LocatedVolume, context: Context<'_>, request: &Request) -> Result<NewVolume> {
+        let volume = successor_of(old.volume, request)?;
         ensure!(volume != old.volume, "--new-token must be for a new volume");
         let cluster = system_identifier(old).context("the volume has no content")?;
         NewVolume::new(
             volume,
             cluster,
-            config,
-            command.new_token.as_deref(),
+            context,
+            request.new_token.as_deref(),
             "--new-token",
         )
     }
 
     /// Returns the clone with the log of `old` up to `end`. A longer log gets another clone.
-    pub fn lost(old: VolumeId, end: Lsn, config: &ClientConfig, command: &Rejoin) -> Result<NewVolume> {
-        let token = command.clone_token.as_deref();
+    pub fn lost(old: VolumeId, end: Lsn, context: Context<'_>, request: &Request) -> Result<NewVolume> {
+        let token = request.clone_token.as_deref();
         let (volume, cluster) = rejoin::lost(old, end);
         Ok(NewVolume {
             earlier_identifier: Some(rejoin::earlier_lost_identifier(old, end)),
-            ..NewVolume::new(chosen(token, volume)?, cluster, config, token, "--clone-token")?
+            ..NewVolume::new(chosen(token, volume)?, cluster, context, token, "--clone-token")?
         })
     }
 
     fn new(
         volume: VolumeId,
         system_identifier: u64,
-        config: &ClientConfig,
+        context: Context<'_>,
         given: Option<&Path>,
         flag: &str,
     ) -> Result<NewVolume> {
-        let mut config = config.clone();
-        config.volume = Some(volume);
+        let mut config = context.with_volume(volume).config()?;
         config.transport.token = match (given, &config.transport.token) {
             (Some(path), _) => Some(TokenFile::new(std::path::absolute(path)?)),
+            (None, Some(own)) if own.volume()? == volume => Some(own.clone()),
             (None, Some(own)) => Some(volume_tokens::find_or_issue(own, volume).with_context(|| {
                 format!("a new volume needs a token of its own: create one with `quorumctl pki token --name NAME`, and pass it with {flag}")
             })?),
@@ -108,14 +108,14 @@ impl NewVolume {
     }
 
     /// Returns the volume if enough of its segments have the log up to `end`. It deletes the remains of an interrupted clone.
-    pub async fn find_complete(&self, end: Lsn) -> Result<Option<LocatedVolume>> {
+    pub async fn find_complete(&self, context: Context<'_>, end: Lsn) -> Result<Option<LocatedVolume>> {
         let began = Instant::now();
         while let Some(located) = self.find().await? {
             if has_log(&located, end) {
                 return Ok(Some(located));
             }
             if began.elapsed() >= CATCH_UP_TIMEOUT {
-                self.delete_remains(&located).await?;
+                self.delete_remains(context, &located).await?;
                 break;
             }
             tokio::time::sleep(POLL).await;
@@ -123,7 +123,7 @@ impl NewVolume {
         Ok(None)
     }
 
-    async fn delete_remains(&self, located: &LocatedVolume) -> Result<()> {
+    async fn delete_remains(&self, context: Context<'_>, located: &LocatedVolume) -> Result<()> {
         let volume = self.volume;
         // A node that is down may make it complete, and would keep a segment under the UUID of the next attempt.
         let has_answered = |address: &str| {
@@ -139,7 +139,7 @@ impl NewVolume {
                 .all(|member| has_answered(&member.address)),
             "volume {volume} is incomplete, and not all of its nodes answer: start them"
         );
-        eprintln!("quorumctl: deleting the incomplete volume {volume}");
+        context.warn(format!("deleting the incomplete volume {volume}"));
         let remaining = delete_volume(&self.config, volume).await?.remaining;
         ensure!(
             remaining.is_empty(),

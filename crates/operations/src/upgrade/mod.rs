@@ -23,19 +23,23 @@ use client::{
     ClientConfig, VolumeValues, create_drill_volume_with_shares, create_volume_with_shares, delete_volume,
     locate_volume, observe_volume, set_quota,
 };
+use pgdata::configuration::Configuration;
 use pgdata::{AuthMethod, Inheritance, NewDirectory};
 use quorum::segment::ANY_CLUSTER;
 use quorum::values::{SavedValue, ValueName, ValueVersion};
 use token::TokenFile;
-use types::{Lsn, VolumeName};
+use types::{COPY_IDENTIFIERS, Lsn, VolumeName};
 
 use self::old_volume::final_lsn;
 pub use self::programs::Programs;
 use self::workspace::Workspace;
 use crate::export::{ExportRequest, export_volume};
 
+const ALLOW_WORKERS: &str = "pg_quorum.allow_workers";
+
 /// The plan of an upgrade.
 pub struct Upgrade {
+    pub progress: Box<dyn Fn(&str)>,
     pub old: ClientConfig,
     pub old_programs: Programs,
     pub new_programs: Programs,
@@ -70,7 +74,7 @@ impl Effort {
 impl Upgrade {
     /// Upgrades the volume's current content, and discards the result.
     pub async fn rehearse(&self) -> Result<Effort> {
-        eprintln!("quorumctl: rehearsing the upgrade");
+        (self.progress)("rehearsing the upgrade");
         let workspace = self.begin(true).await?;
         let outcome = self.copy(&workspace, None).await;
         self.delete_new_volume().await;
@@ -88,6 +92,16 @@ impl Upgrade {
         outcome.context("the upgrade failed; the old volume is intact, and its server can be started again")
     }
 
+    /// Upgrades into an empty volume that the caller has created, and keeps no files. Unless this is a rehearsal, the old volume
+    /// must be at rest.
+    pub async fn fill(&self, is_rehearsal: bool) -> Result<Effort> {
+        let workspace = Workspace::claim(&self.directory.pgdata, None)?;
+        match is_rehearsal {
+            true => self.copy(&workspace, None).await,
+            false => self.stop_and_copy(&workspace, None).await,
+        }
+    }
+
     fn new_config(&self) -> ClientConfig {
         let mut config = self.old.clone();
         config.volume = Some(self.directory.volume.volume);
@@ -97,13 +111,12 @@ impl Upgrade {
 
     async fn begin(&self, is_rehearsal: bool) -> Result<Workspace> {
         let workspace = Workspace::claim(&self.directory.pgdata, self.tablespaces.as_deref())?;
-        let progress = |text: &str| eprintln!("quorumctl: {text}");
         let shares = locate_volume(&self.old).await?.membership.share_count;
         let (config, name) = (self.new_config(), self.name.as_ref());
         if is_rehearsal {
-            create_drill_volume_with_shares(&config, ANY_CLUSTER, name, shares, &progress).await?;
+            create_drill_volume_with_shares(&config, ANY_CLUSTER, name, shares, &self.progress).await?;
         } else {
-            create_volume_with_shares(&config, ANY_CLUSTER, name, shares, &progress).await?;
+            create_volume_with_shares(&config, ANY_CLUSTER, name, shares, &self.progress).await?;
         }
         self.has_new_volume.set(true);
         Ok(workspace)
@@ -116,14 +129,14 @@ impl Upgrade {
             Ok(deleted) => deleted.remaining.join("; "),
             Err(error) => error.to_string(),
         };
-        eprintln!(
-            "quorumctl: could not delete the new volume {volume}; use `volume delete` later: {problem}"
-        );
+        (self.progress)(&format!(
+            "could not delete the new volume {volume}; use `volume delete` later: {problem}"
+        ));
     }
 
     async fn stop_and_copy(&self, workspace: &Workspace, stop_command: Option<&str>) -> Result<Effort> {
         if let Some(command) = stop_command {
-            eprintln!("quorumctl: stopping the server");
+            (self.progress)("stopping the server");
             let status = Command::new("sh")
                 .args(["-c", command])
                 .stdout(std::io::stderr())
@@ -141,13 +154,19 @@ impl Upgrade {
 
     async fn copy(&self, workspace: &Workspace, lsn: Option<Lsn>) -> Result<Effort> {
         let step = |name: &str| {
-            eprintln!("quorumctl: {name}");
+            (self.progress)(name);
             Instant::now()
         };
         let exporting = step("exporting the old volume");
         let bytes = self.export(&workspace.old_cluster(), lsn).await?;
         let upgrading = step("running pg_upgrade");
-        self.pg_upgrade(workspace)?;
+        let superuser = self.pg_upgrade(workspace)?;
+        step("collecting statistics");
+        if let Err(error) = self.new_programs.analyze(workspace, &superuser) {
+            (self.progress)(&format!(
+                "the statistics are incomplete; run vacuumdb --all --analyze-only: {error:#}"
+            ));
+        }
         let importing = step("importing the new volume");
         self.import(workspace)?;
         self.save_configuration()
@@ -214,7 +233,8 @@ impl Upgrade {
         Ok(exported.bytes)
     }
 
-    fn pg_upgrade(&self, workspace: &Workspace) -> Result<()> {
+    /// Returns the bootstrap superuser.
+    fn pg_upgrade(&self, workspace: &Workspace) -> Result<String> {
         let (old, new) = (workspace.old_cluster(), &self.directory.pgdata);
         let superuser = self.old_programs.bootstrap_superuser(&old)?;
         self.new_programs
@@ -231,7 +251,8 @@ impl Upgrade {
         fs::copy(old.join("postgresql.conf"), new.join("postgresql.conf"))?;
         self.new_programs
             .pg_upgrade(&self.old_programs, workspace, &superuser)?;
-        workspace.remove_old_cluster(self.old_programs.major)
+        workspace.remove_old_cluster(self.old_programs.major)?;
+        Ok(superuser)
     }
 
     fn import(&self, workspace: &Workspace) -> Result<()> {
@@ -247,6 +268,16 @@ impl Upgrade {
         }
         let libraries = [&["pg_quorum".to_owned()], &self.preload[..]].concat();
         add_settings(&self.directory.pgdata, &preload_setting(&libraries))
+    }
+}
+
+/// Keeps the workers of a copy held back. The upgraded cluster has a system identifier that is no longer that of a copy.
+pub fn keep_workers_held_back(configuration: &mut Configuration, old_identifier: u64) {
+    let is_allowed = configuration.effective().get(ALLOW_WORKERS) == Some(&old_identifier.to_string());
+    if COPY_IDENTIFIERS.contains(&old_identifier) && !is_allowed {
+        configuration
+            .overrides
+            .insert(ALLOW_WORKERS.to_owned(), "off".to_owned());
     }
 }
 

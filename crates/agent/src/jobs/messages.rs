@@ -1,0 +1,111 @@
+//! The requests for jobs. They have secrets, and so no `Debug`.
+
+use std::path::PathBuf;
+
+use api::{Awaited, Cutover, Dump, Password, Problem};
+use serde::{Deserialize, Serialize};
+use types::VolumeId;
+use uuid::Uuid;
+
+#[derive(Serialize, Deserialize)]
+pub enum JobRequest {
+    /// Starts the job in place of any other, unless it is running or has succeeded. A failure is reported once.
+    Run(Box<Job>),
+    /// A part of the dump that [`Job::Load`] awaits, in base64.
+    Upload {
+        offset: u64,
+        size: u64,
+        part: String,
+    },
+    Download {
+        dump: Uuid,
+        offset: u64,
+    },
+    EndDownload,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub enum Job {
+    /// With a slot, it ends only if it fails, and awaits the cutover meanwhile.
+    Import {
+        source: Remote,
+        slot: Option<String>,
+        options: ImportOptions,
+    },
+    /// Succeeds if the database now equals its source.
+    Cutover {
+        source: Remote,
+        slot: String,
+        options: Cutover,
+    },
+    /// Ends the replication. If the source does not answer, a note says what remains there.
+    Release {
+        source: Remote,
+        slot: String,
+    },
+    Load(ImportOptions),
+    /// Without a target, it awaits the download of a dump.
+    Export {
+        dbname: String,
+        target: Option<Remote>,
+    },
+    Upgrade(Upgrade),
+    /// Runs `pg_amcheck`.
+    Check,
+    /// Makes the role of the URI a superuser again.
+    RestoreRights,
+}
+
+/// A database of another server.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Remote {
+    /// Without the password.
+    pub uri: String,
+    pub password: Option<Password>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct ImportOptions {
+    pub only_check: bool,
+    /// Whether the database gets this cluster's locale, and not the source's.
+    pub has_own_locale: bool,
+    pub exclude_extensions: Vec<String>,
+}
+
+/// Fills an empty volume with the content of another one, for the compute's version. The compute's own volume has no part in it.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Upgrade {
+    pub old: VolumeId,
+    pub new: VolumeId,
+    /// Those of the old and the new volume.
+    pub tokens: Option<[String; 2]>,
+    pub old_bin_directory: PathBuf,
+    pub is_rehearsal: bool,
+}
+
+impl Job {
+    /// Whether it is the same work, perhaps with renewed credentials.
+    pub(super) fn is_same(&self, other: &Job) -> bool {
+        match (self, other) {
+            (Job::Upgrade(one), Job::Upgrade(other)) => one.new == other.new,
+            _ => self == other,
+        }
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobState {
+    pub progress: Option<String>,
+    pub awaits: Option<Awaited>,
+    pub dump: Option<Dump>,
+    pub notes: Vec<String>,
+    /// `None` while it runs.
+    pub outcome: Option<Result<(), Problem>>,
+    /// The seconds that the job has taken, once it has ended.
+    pub seconds: f64,
+    /// The answer to a download, in base64.
+    pub part: String,
+}
+
+pub type JobReply = Result<JobState, Problem>;

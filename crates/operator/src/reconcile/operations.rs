@@ -1,0 +1,216 @@
+//! Runs the operations that a resource asks for. The record has the last value of each such field, so none runs twice, even for a
+//! resource that is created again.
+
+use api::{
+    Action, Awaited, DatabaseName, LifecycleChange, Operation, Password, Policy, Problem, StartOperation,
+    Upgrade,
+};
+use kube::ResourceExt;
+use ring::digest::{SHA256, digest};
+use serde_json::json;
+use supervisor::record::Record;
+
+use super::Reconciler;
+use crate::request::send;
+use crate::resource::{Database, DatabaseSpec, OperationSpec};
+
+const OPERATION: &str = "operation";
+const POSTGRES: &str = "postgres";
+
+fn fingerprint(operation: &OperationSpec) -> String {
+    let mut action = operation.action.clone();
+    action.sort_all_objects();
+    hex::encode(digest(
+        &SHA256,
+        json!([operation.id, action]).to_string().as_bytes(),
+    ))
+}
+
+fn parse(operation: &OperationSpec) -> Result<Action, Problem> {
+    match serde_json::from_value(operation.action.clone()) {
+        Ok(Action::Rebuild(_)) => Err(Problem::invalid(
+            "invalid action: a rebuild needs `quorumctl database rebuild`",
+        )),
+        parsed => parsed.map_err(|error| Problem::invalid(format!("invalid action: {error}"))),
+    }
+}
+
+impl Reconciler {
+    fn running(&self, record: &Record) -> Option<Operation> {
+        let operation = self.service.lifecycle(&record.name, record.volume).operation;
+        operation.filter(|operation| operation.ended_at_ms.is_none())
+    }
+
+    async fn request(
+        &self,
+        name: &DatabaseName,
+        mut action: Action,
+        operation: &OperationSpec,
+    ) -> Result<(), Problem> {
+        let password = match &mut action {
+            Action::Import(import) => &mut import.password,
+            Action::Export(export) => &mut export.password,
+            _ => &mut None,
+        };
+        if let Some(secret) = &operation.password_secret {
+            let data = send(self.secrets.api.get(secret)).await?.data.unwrap_or_default();
+            let text = data
+                .get("password")
+                .and_then(|bytes| str::from_utf8(&bytes.0).ok());
+            let text =
+                text.ok_or_else(|| Problem::conflict(format!("the Secret {secret} has no key password")))?;
+            *password = Some(Password(text.trim_end_matches(['\r', '\n']).to_owned()));
+        }
+        let request = Some((OPERATION.to_owned(), fingerprint(operation)));
+        self.service
+            .start_requested(name, StartOperation { id: None, action }, request)
+            .await
+            .map(drop)
+    }
+
+    /// Lets an import, an undeletion or a follower bring the data of a new resource. It fails until the database has that data.
+    pub(super) async fn create_by_operation(
+        &self,
+        name: &DatabaseName,
+        resource: &Database,
+        policy: &Policy,
+    ) -> Result<(), Problem> {
+        let (spec, record) = (&resource.spec, self.record(name));
+        if record
+            .as_ref()
+            .is_some_and(|it| !self.service.lifecycle(name, it.volume).is_placeholder)
+        {
+            return Ok(());
+        }
+        let is_new = |operation: &&OperationSpec| {
+            let last = record
+                .as_ref()
+                .and_then(|record| self.service.last_request(record, OPERATION));
+            last != Some(fingerprint(operation))
+                && record.as_ref().is_none_or(|it| self.running(it).is_none())
+        };
+        if let Some(operation) = spec.operation.as_ref().filter(is_new) {
+            let mut action = parse(operation)?;
+            let has_had_data = resource
+                .status
+                .as_ref()
+                .is_some_and(|status| status.volume.is_some());
+            if let Action::Import(import) = &mut action {
+                (import.postgres, import.policy) = (import.postgres.or(spec.postgres), policy.clone().into());
+                if import.locale.is_default() {
+                    import.locale = spec.locale();
+                }
+            }
+            if action.can_create() && !(has_had_data && matches!(action, Action::Import(_))) {
+                self.request(name, action, operation).await?;
+            }
+        }
+        let Some(record) = self.record(name) else {
+            return Ok(());
+        };
+        let (owner, image) = (resource.uid(), spec.image.clone());
+        if (&record.binding.owner, &record.binding.image) != (&owner, &image) {
+            let bind = |record: &mut Record| (record.binding.owner, record.binding.image) = (owner, image);
+            self.service.amend(name, bind).await?;
+        }
+        self.cut_over(&record, spec).await?;
+        let state = if self.running(&record).is_some() {
+            "is running"
+        } else {
+            "has brought no data: change spec.operation, or repeat it"
+        };
+        Err(Problem::conflict(format!(
+            "the operation that creates database {name} {state}"
+        )))
+    }
+
+    /// Asks for the cutover if the spec does. It fails until the import has ended, so that it is asked for again.
+    async fn cut_over(&self, record: &Record, spec: &DatabaseSpec) -> Result<(), Problem> {
+        let options = spec
+            .operation
+            .as_ref()
+            .and_then(|operation| operation.cutover.clone());
+        let import = self
+            .running(record)
+            .filter(|it| matches!(it.action, Action::Import(_)));
+        let Some((options, import)) = options.zip(import) else {
+            return Ok(());
+        };
+        let options = serde_json::from_value(options)
+            .map_err(|error| Problem::invalid(format!("invalid cutover: {error}")))?;
+        if import.awaits == Some(Awaited::Cutover) {
+            self.service.cut_over(import.id, options).await?;
+        }
+        let refusal = import
+            .problem
+            .map(|problem| format!("; the last one was refused: {problem}"));
+        Err(Problem::conflict(format!(
+            "the cutover has not ended{}",
+            refusal.unwrap_or_default()
+        )))
+    }
+
+    pub(super) async fn remove_placeholder(&self, record: &Record) -> Result<(), Problem> {
+        if let Some(operation) = self.running(record) {
+            self.service.cancel_operation(operation.id).await?;
+        }
+        self.service.delete(&record.name).await
+    }
+
+    pub(super) async fn apply_protection(
+        &self,
+        name: &DatabaseName,
+        spec: &DatabaseSpec,
+    ) -> Result<(), Problem> {
+        let is_protected = self.service.is_protected(&self.require_record(name)?);
+        if spec.protected.is_some_and(|wanted| wanted != is_protected) {
+            let change = LifecycleChange {
+                is_protected: spec.protected,
+                expires_after_ms: None,
+            };
+            self.service.change_lifecycle(name, change).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn apply_operations(
+        &self,
+        name: &DatabaseName,
+        spec: &DatabaseSpec,
+    ) -> Result<(), Problem> {
+        let record = self.require_record(name)?;
+        let is_new =
+            |field: &str, value: &String| self.service.last_request(&record, field).as_ref() != Some(value);
+        if let Some(to) = spec
+            .postgres
+            .filter(|to| *to > record.postgres.into() && is_new(POSTGRES, &to.to_string()))
+        {
+            let action = Action::Upgrade(Upgrade {
+                to,
+                only_rehearse: false,
+                keep_ms: None,
+            });
+            let request = Some((POSTGRES.to_owned(), to.to_string()));
+            self.service
+                .start_requested(name, StartOperation { id: None, action }, request)
+                .await?;
+        }
+        if let Some(operation) = spec
+            .operation
+            .as_ref()
+            .filter(|it| is_new(OPERATION, &fingerprint(it)))
+        {
+            let action = parse(operation)?;
+            // A manifest that is applied again must not repeat an old restore.
+            match record.binding.generation {
+                None => {
+                    self.service
+                        .skip_request(&record, OPERATION, fingerprint(operation))
+                        .await?
+                }
+                Some(_) => self.request(name, action, operation).await?,
+            }
+        }
+        self.cut_over(&record, spec).await
+    }
+}
