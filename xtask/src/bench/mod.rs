@@ -141,7 +141,8 @@ pub struct BenchOptions {
     /// Create this many volumes in the benchmark idle-volumes.
     #[arg(long, default_value_t = 100)]
     volumes: u32,
-    /// Give the large database this size in the benchmarks serverless-wake and serverless-restore, in MB.
+    /// Give the large database this size in the benchmarks serverless-wake, -restore and -upgrade, in MB. The small one, and that
+    /// of serverless-import, has a tenth of it.
     #[arg(long, default_value_t = 2000, default_value_if("quick", "true", "45"), value_parser = clap::value_parser!(u32).range(1..))]
     wake_mb: u32,
     /// Create this many databases in the benchmark serverless-sleepers.
@@ -190,7 +191,7 @@ const USUAL: Range<usize> = 0..9;
 /// Each of these names stands for all benchmarks that begin with it.
 const GROUPS: [&str; 3] = ["serverless", "terabyte", "workday"];
 
-const BENCHMARKS: [(&str, Benchmark); 58] = [
+const BENCHMARKS: [(&str, Benchmark); 60] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -242,6 +243,8 @@ const BENCHMARKS: [(&str, Benchmark); 58] = [
     ("serverless-gateway", serverless::gateway::run),
     ("serverless-wake", serverless::starts::wake),
     ("serverless-restore", serverless::restores::run),
+    ("serverless-import", serverless::moves::import),
+    ("serverless-upgrade", serverless::moves::upgrade),
     ("serverless-sleepers", serverless::sleepers::run),
     ("workday-loads", workday::loads::run),
     ("workday-record", workday::loads::huge_record),

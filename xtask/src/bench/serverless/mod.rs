@@ -1,6 +1,7 @@
 //! Databases of a supervisor, behind a gateway. Each part has a deployment of its own.
 
 pub mod gateway;
+pub mod moves;
 pub mod restores;
 mod service;
 pub mod sleepers;

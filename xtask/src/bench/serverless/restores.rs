@@ -46,7 +46,11 @@ fn kill_writer(service: &Service, name: &str) -> Result<()> {
 }
 
 /// Returns the longest time between two commits of a client that connects for each, from before `work` until a second after it.
-fn longest_pause(service: &Service, uri: &str, work: impl FnOnce() -> Result<()> + Send) -> Result<f64> {
+pub(super) fn longest_pause(
+    service: &Service,
+    uri: &str,
+    work: impl FnOnce() -> Result<()> + Send,
+) -> Result<f64> {
     service.query(uri, WRITE)?;
     wait_until_quiet()?;
     std::thread::scope(|scope| {
