@@ -254,13 +254,16 @@ impl Rebuild {
 
     fn choose(&mut self) -> Result<(), RebuildError> {
         let promises = Vec::from_iter(self.takeover.promised());
-        // The new members of an earlier rebuild are a read quorum before any of them has the log.
-        let is_complete = promises.iter().any(|(_, granted)| {
-            granted
-                .history
-                .last()
-                .is_some_and(|last| last.epoch >= granted.membership.stamp)
-        });
+        // The new members of an earlier rebuild are a read quorum before any of them has the log. They are listed last. Every other
+        // read quorum has all that was acknowledged, even if it waits for the rest of a newer epoch's log.
+        let mut first = self.old.members.iter().take(promises.len());
+        let may_be_new = self.old.version > 1
+            && !first.any(|member| promises.iter().any(|(segment, _)| *segment == member.segment));
+        let has_started = |granted: &Granted| {
+            let last = granted.history.last();
+            last.is_some_and(|last| last.epoch >= granted.membership.stamp)
+        };
+        let is_complete = !may_be_new || promises.iter().any(|(_, granted)| has_started(granted));
         let log = choose_log(promises.into_iter())?
             .filter(|_| is_complete)
             .ok_or(RebuildError::Incomplete)?;

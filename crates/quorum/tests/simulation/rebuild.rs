@@ -3,6 +3,7 @@
 //! The members that an operator takes for lost are down for a while, or only hidden from that operator. So they all come back, with
 //! their writers. The faults that pass are those of the other runs.
 
+use quorum::writer::Takeover;
 use quorum::writer::heal::{Candidate, joint_membership};
 use quorum::writer::rebuild::{Rebuild, RebuildError, RebuildMembers, Stage, place, survivors};
 use testkit::seeds::{for_each_seed, report_counts, seeds, violation};
@@ -14,7 +15,8 @@ use crate::mutations::Rule;
 use crate::network::{Partition, Reply, Request, place_of};
 use crate::segment::Fate;
 use crate::volume::{
-    NODES, VOLUME, assigned_segment, attempt, first_membership, index_of, indexes, member, segment_id,
+    NODES, VOLUME, assigned_segment, attempt, first_membership, imported_segment, index_of, indexes, member,
+    segment_id,
 };
 use crate::world::{Event, World};
 use crate::writer::{Phase, Writer};
@@ -278,4 +280,29 @@ fn the_empty_members_of_one_rebuild_are_no_source_for_another() {
         )
     });
     assert_eq!(answers, [Ok(()), Ok(()), Err(RebuildError::Incomplete)]);
+}
+
+#[test]
+fn members_that_wait_for_the_end_of_a_newer_log_are_a_source_unless_all_may_be_new() {
+    let choice = |version: u64, left: [usize; 3]| {
+        let starting = Takeover::new(attempt(0, first_membership()), 1, Uuid::from_u128(7));
+        let old = Membership {
+            version,
+            ..starting.membership()
+        };
+        let members = RebuildMembers {
+            old: old.clone(),
+            survivors: left.map(|index| member(index, index)).into(),
+            unassigned: Vec::from_iter((6..9).map(|index| member(index, index))),
+        };
+        let mut rebuild = Rebuild::new(VOLUME, members, starting.epoch().number, Uuid::from_u128(8));
+        left.into_iter().try_for_each(|index| {
+            let mut granted = imported_segment(index).machine.granted();
+            granted.membership = old.clone();
+            rebuild.on_promise(granted)
+        })
+    };
+    assert_eq!(choice(1, [3, 4, 5]), Ok(()));
+    assert_eq!(choice(2, [2, 4, 5]), Ok(()));
+    assert_eq!(choice(2, [3, 4, 5]), Err(RebuildError::Incomplete));
 }
