@@ -17,14 +17,14 @@ mod perform;
 mod steps;
 mod world;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use self::model::Model;
-use self::steps::{Step, Verb};
+use self::model::{Model, Trouble};
+use self::steps::{Change, Process, Step, Verb};
 use self::world::World;
 
 /// The number of steps before the operator ends the last trouble, and checks all databases.
@@ -44,13 +44,12 @@ impl Drop for Replay {
     }
 }
 
-/// Takes steps while `goes_on` says so, given how often each verb was used.
-fn operate(seed: u64, goes_on: impl Fn(&BTreeMap<&str, usize>) -> bool) {
+fn operate(seed: u64) {
     let _replay = Replay(seed);
     let (began, mut random) = (Instant::now(), StdRng::seed_from_u64(seed));
     let (mut world, mut model) = (World::start(), Model::default());
     let mut uses = BTreeMap::new();
-    while goes_on(&uses) {
+    for _ in 0..STEPS {
         let step = steps::choose(&model, &uses, &mut random);
         *uses.entry(step.verb.name(&model)).or_default() += 1;
         take(&step, &mut world, &mut model);
@@ -61,8 +60,7 @@ fn operate(seed: u64, goes_on: impl Fn(&BTreeMap<&str, usize>) -> bool) {
     model.sides_mut().for_each(|side| side.may_sleep = false);
     checks::all(&world, &mut model);
     println!(
-        "seed {seed}: {} steps in {} s, {} acknowledged commits; {uses:?}",
-        uses.values().sum::<usize>(),
+        "seed {seed}: {STEPS} steps in {} s, {} acknowledged commits; {uses:?}",
         began.elapsed().as_secs(),
         model.acknowledged
     );
@@ -80,14 +78,47 @@ fn take(step: &Step, world: &mut World, model: &mut Model) {
     checks::all(world, model);
 }
 
-/// The seed is fixed, so that the run is short.
 #[test]
 fn each_verb_leaves_what_the_model_expects() {
-    operate(1, |uses| uses.len() < Verb::COUNT);
+    let verbs = [
+        Verb::Create("shop", 0),
+        Verb::Set("shop", 0, Change::Allow(7)),
+        Verb::ResetPassword("shop"),
+        Verb::Restore("shop", 20),
+        Verb::Undelete("shop"),
+        Verb::Reload("shop"),
+        Verb::Branch("shop", "blog", None),
+        Verb::Rename("blog", "wiki"),
+        Verb::Delete("wiki", 0),
+        Verb::Drill("shop", 0),
+        Verb::Sleep("shop", 0),
+        Verb::Kill("shop", 0, Process::Server),
+        Verb::Failover("shop"),
+        Verb::Follow("shop"),
+        Verb::Set("shop", 0, Change::TracksCommits(true)),
+        Verb::Set("shop", 0, Change::Quota(50)),
+        Verb::ResetPassword("shop"),
+        Verb::Split("shop", 0),
+        Verb::Fail(Trouble::Zone(1, "az2")),
+        Verb::Switchover("shop"),
+        Verb::Recover,
+        Verb::Fail(Trouble::Link),
+        Verb::Recover,
+        Verb::Fail(Trouble::Region(1)),
+        Verb::Promote("shop"),
+        Verb::Recover,
+        Verb::Rejoin("shop"),
+    ];
+    let (mut world, mut model) = (World::start(), Model::default());
+    let (mut used, mut random) = (BTreeSet::new(), StdRng::seed_from_u64(1));
+    for verb in verbs {
+        used.insert(verb.name(&model));
+        take(&Step::with_chance(verb, &mut random), &mut world, &mut model);
+    }
+    assert_eq!(used.len(), Verb::COUNT, "{used:?}");
 }
 
 mod long {
-    use super::model::Trouble;
     use super::*;
 
     #[test]
@@ -126,9 +157,7 @@ mod long {
 
     #[test]
     fn the_steps_of_a_new_seed_leave_what_the_model_expects() {
-        operate(pg_quorum_tests::seed(), |uses| {
-            uses.values().sum::<usize>() < STEPS
-        });
+        operate(pg_quorum_tests::seed());
     }
 }
 
@@ -141,7 +170,7 @@ mod full_length {
     fn an_hour_of_new_seeds_leaves_what_the_model_expects() {
         let began = Instant::now();
         while began.elapsed() < Duration::from_hours(1) {
-            operate(rand::random(), |uses| uses.values().sum::<usize>() < STEPS);
+            operate(rand::random());
         }
     }
 }

@@ -31,6 +31,9 @@ pub fn perform(step: &Step, world: &mut World, model: &mut Model, clients: Optio
         Verb::Branch(name, branch, back) => operator.branch(name, branch, back, clients.unwrap()),
         Verb::Restore(name, back) => operator.restore(name, back),
         Verb::Rename(name, new_name) => operator.rename(name, new_name, clients.unwrap()),
+        Verb::Undelete(name) => operator.undelete(name),
+        Verb::Reload(name) => operator.reload(name),
+        Verb::Drill(name, region) => drop(operator.run::<Value>(region, &format!("database drill {name}"))),
         Verb::Sleep(name, region) => operator.sleep(name, region),
         Verb::Split(name, region) => operator.split(name, region),
         Verb::Follow(name) => operator.follow(name),
@@ -73,6 +76,18 @@ impl Operator<'_> {
         } else {
             self.world.run(region, arguments)
         }
+    }
+
+    /// Like [`Operator::run`], for a command whose repetition says `done` if the interrupted attempt has succeeded.
+    #[track_caller]
+    fn run_once(&self, region: Region, arguments: &str, done: &str) {
+        if !self.interrupt(region, arguments) && self.model.trouble.is_none() {
+            return drop(self.world.run::<Value>(region, arguments));
+        }
+        eventually(|| match self.world.ask::<Value>(region, arguments) {
+            Err(message) if !message.contains(done) => Err(message),
+            _ => Ok(()),
+        });
     }
 
     fn primary(&mut self, name: &str) -> Region {
@@ -188,18 +203,61 @@ impl Operator<'_> {
         let time_ms = now - (now - self.model.database(name).primary_since_ms) * back / 100;
         let time = jiff::Timestamp::from_millisecond(time_ms.cast_signed()).unwrap();
         self.run::<Value>(region, &format!("database restore {name} --time {time} --yes"));
-        let restored_at_ms = now_ms();
+        let database = self.model.database(name);
+        (database.ledger, database.restored_at_ms) = (database.ledger.at(time_ms, time_ms), now_ms());
+        self.note_new_volume(name);
+    }
+
+    fn undelete(&mut self, name: &str) {
+        let region = self.primary(name);
+        self.world
+            .run::<Value>(region, &format!("database delete {name} --yes"));
+        self.run_once(
+            region,
+            &format!("database undelete {name} --yes"),
+            "already exists",
+        );
+        self.note_new_volume(name);
+    }
+
+    fn reload(&mut self, name: &str) {
+        let region = self.primary(name);
+        let dump = self.world.regions[region]
+            .cluster
+            .layout
+            .sockets()
+            .join(format!("{}.dump", now_ms()));
+        self.run_once(
+            region,
+            &format!("database export {name} --to {}", dump.display()),
+            "name a new file",
+        );
+        self.world
+            .insist::<Value>(region, &format!("database wait {name}"));
+        self.run::<Value>(
+            region,
+            &format!("database import {name} --from {} --yes", dump.display()),
+        );
+        self.model.database(name).restored_at_ms = now_ms();
+        self.note_new_volume(name);
+    }
+
+    /// Also deletes the former state.
+    fn note_new_volume(&mut self, name: &str) {
+        let (region, since_ms) = (self.primary(name), now_ms());
         // A repetition may have left a second one.
         let listed: Vec<DatabaseDetails> = self.world.run(region, "database list");
-        for former in listed.iter().filter(|it| it.lifecycle.former_state.is_some()) {
+        for former in listed
+            .iter()
+            .filter(|it| it.lifecycle.former_state.is_some() && !it.lifecycle.is_placeholder)
+        {
             let command = format!("database delete {} --yes", former.database.name);
             self.world.insist::<Value>(region, &command);
         }
         let volume = eventually(|| show(self.world, region, name)).volume;
         let shares = checks::shares(self.world, region, name);
         let database = self.model.database(name);
-        database.ledger = database.ledger.at(time_ms, time_ms);
-        (database.primary_since_ms, database.restored_at_ms) = (restored_at_ms, restored_at_ms);
+        database.primary_since_ms = since_ms;
         let side = database.side(region);
         (side.access.volume, side.shares) = (volume, shares);
     }
@@ -244,30 +302,22 @@ impl Operator<'_> {
         self.world.run::<Value>(region, &command);
     }
 
-    fn await_archive(&self, region: Region, name: &str) {
-        self.world
-            .insist::<Value>(region, &format!("--volume {name} archive status --wait 2min"));
-    }
-
     fn follow(&mut self, name: &str) {
         let source = self.primary(name);
         let volume = self.model.database(name).side(source).access.volume;
         self.issue_token(source, volume);
-        self.await_archive(source, name);
-        let nodes = self.world.nodes(source);
-        self.run::<Value>(
-            1 - source,
-            &format!("follower create --of {name} --source {nodes}"),
-        );
-        self.adopt_follower(name);
+        self.run_once(1 - source, &format!("database follow {name}"), "already exists");
+        let policy = self.model.database(name).side(source).policy.clone();
+        self.note_follower(name, policy);
     }
 
-    fn adopt_follower(&mut self, name: &str) {
-        let source = self.primary(name);
-        let access = self.run(1 - source, &format!("database adopt {name}"));
-        let shares = checks::shares(self.world, 1 - source, name);
+    fn note_follower(&mut self, name: &str, policy: Policy) {
+        let region = 1 - self.primary(name);
+        let access: Access = self.world.run(region, &format!("database uri {name}"));
+        self.issue_token(region, access.volume);
+        let shares = checks::shares(self.world, region, name);
         let database = self.model.database(name);
-        database.sides[1 - source] = Some(new_side(access, database.side(source).policy.clone(), shares));
+        database.sides[region] = Some(new_side(access, policy, shares));
         database.replicated.clear();
     }
 
@@ -293,13 +343,11 @@ impl Operator<'_> {
 
     fn switch_over(&mut self, name: &str) {
         let follower = 1 - self.primary(name);
-        self.world
-            .run::<Value>(follower, &format!("database start {name}"));
-        self.await_archive(follower, name);
-        let command = format!("--volume {name} follower switchover");
-        self.interrupt(follower, &command);
-        // The replica may not be fit yet.
-        self.world.insist::<Value>(follower, &command);
+        self.run_once(
+            follower,
+            &format!("database switchover {name}"),
+            "is the primary here",
+        );
         self.exchange_roles(name);
     }
 
@@ -311,9 +359,10 @@ impl Operator<'_> {
 
     fn promote(&mut self, name: &str) {
         let follower = 1 - self.primary(name);
-        self.run::<Value>(
+        self.run_once(
             follower,
-            &format!("--volume {name} follower promote --accept-loss"),
+            &format!("database promote {name} --yes"),
+            "is the primary here",
         );
         // If it reaches the source, it is a switchover.
         if self.model.is_parted() {
@@ -338,11 +387,7 @@ impl Operator<'_> {
 
     fn rejoin(&mut self, name: &str) {
         let primary = self.primary(name);
-        let command = format!(
-            "--volume {name} follower rejoin --source {}",
-            self.world.nodes(primary)
-        );
-        self.run::<Value>(1 - primary, &command);
+        self.run::<Value>(1 - primary, &format!("database rejoin {name} --yes"));
         let listed: Vec<Value> = self.world.volumes(1 - primary);
         let names = listed.iter().filter_map(|volume| volume["name"].as_str());
         let clones = Vec::from_iter(names.filter(|volume| volume.starts_with(&format!("{name}-lost-"))));
@@ -357,20 +402,19 @@ impl Operator<'_> {
             "neither the primary nor {clones:?} has the rows {lost:?}"
         );
         if !clones.is_empty() {
-            self.adopt_follower(name);
+            let policy = self.model.database(name).side(1 - primary).policy.clone();
+            self.note_follower(name, policy);
         }
     }
 
     /// Reads and deletes the clone that a rejoin has left.
     fn take_rows(&self, region: Region, clone: &str) -> Rows {
-        self.world
-            .run::<Value>(region, &format!("database adopt {clone}"));
-        let access: Access = self
-            .world
-            .run(region, &format!("database reset-password {clone}"));
+        let access: Access = self.world.run(region, &format!("database branch {clone} lost"));
         let rows = checks::rows(self.world, &access.uri).unwrap();
-        self.world
-            .run::<Value>(region, &format!("database delete {clone} --yes"));
+        for name in ["lost", clone] {
+            self.world
+                .run::<Value>(region, &format!("database delete {name} --yes"));
+        }
         rows
     }
 
@@ -381,15 +425,11 @@ impl Operator<'_> {
     }
 
     fn delete(&mut self, name: &str, region: Region) {
-        let command = format!("database delete {name} --yes");
-        if self.interrupt(region, &command) {
-            eventually(|| match self.world.ask::<Value>(region, &command) {
-                Err(message) if !message.contains("there is no database") => Err(message),
-                _ => Ok(()),
-            });
-        } else {
-            self.run::<Value>(region, &command);
-        }
+        self.run_once(
+            region,
+            &format!("database delete {name} --yes"),
+            "there is no database",
+        );
         let is_parted = self.model.is_parted();
         let database = self.model.database(name);
         let deleted = database.sides[region].take().unwrap();

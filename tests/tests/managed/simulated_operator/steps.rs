@@ -43,6 +43,11 @@ pub enum Verb {
     /// How far to go back, as for a branch.
     Restore(Name, u64),
     Rename(Name, Name),
+    /// Deletes a database, and brings it back.
+    Undelete(Name),
+    /// Exports a dump, and imports it in place.
+    Reload(Name),
+    Drill(Name, Region),
     Sleep(Name, Region),
     Split(Name, Region),
     Follow(Name),
@@ -60,7 +65,7 @@ pub enum Verb {
 
 impl Verb {
     /// The number of names.
-    pub const COUNT: usize = 22;
+    pub const COUNT: usize = 25;
 
     /// What must reach a follower has names of its own, so that it is chosen as often as the rest.
     pub fn name(self, model: &Model) -> &'static str {
@@ -76,6 +81,9 @@ impl Verb {
             Verb::Branch(..) => "branch",
             Verb::Restore(..) => "restore",
             Verb::Rename(..) => "rename",
+            Verb::Undelete(_) => "undelete",
+            Verb::Reload(_) => "export and import",
+            Verb::Drill(..) => "drill",
             Verb::Sleep(..) => "sleep",
             Verb::Split(..) => "split",
             Verb::Follow(_) => "follow",
@@ -101,6 +109,9 @@ impl Verb {
             | Verb::Branch(name, ..)
             | Verb::Restore(name, _)
             | Verb::Rename(name, _)
+            | Verb::Undelete(name)
+            | Verb::Reload(name)
+            | Verb::Drill(name, _)
             | Verb::Sleep(name, _)
             | Verb::Split(name, _)
             | Verb::Follow(name)
@@ -137,6 +148,18 @@ impl Step {
             interruption: None,
         }
     }
+
+    /// Returns a step that may be interrupted.
+    pub fn with_chance(verb: Verb, random: &mut StdRng) -> Step {
+        Step {
+            verb,
+            interruption: random.random_bool(0.4).then(|| Interruption {
+                // Commands take from 20 ms to a few seconds.
+                after_ms: 2f64.powf(random.random_range(4.0..11.0)) as u64,
+                kills_supervisor: random.random(),
+            }),
+        }
+    }
 }
 
 /// Prefers the verbs that have been used least.
@@ -156,14 +179,7 @@ pub fn choose(model: &Model, uses: &BTreeMap<&str, usize>, random: &mut StdRng) 
     };
     let by_name = Vec::from_iter(by_name);
     let (_, verbs) = by_name.choose_weighted(random, weight).unwrap();
-    Step {
-        verb: *verbs.choose(random).unwrap(),
-        interruption: random.random_bool(0.4).then(|| Interruption {
-            // Commands take from 20 ms to a few seconds.
-            after_ms: 2f64.powf(random.random_range(4.0..11.0)) as u64,
-            kills_supervisor: random.random(),
-        }),
-    }
+    Step::with_chance(*verbs.choose(random).unwrap(), random)
 }
 
 /// Returns the next step on the way back to health.
@@ -237,6 +253,9 @@ fn of_database(
         if !database.is_in_both_regions() && database.missed_follower.is_none() {
             verbs.push(Verb::Restore(name, random.random_range(0..100)));
             verbs.extend(unused.map(|new_name| Verb::Rename(name, new_name)));
+            if model.is_whole(primary) {
+                verbs.extend([Verb::Undelete(name), Verb::Reload(name)]);
+            }
         }
     }
     // A promotion would lose a change that the follower has not got, and the model does not know whether it has.
@@ -286,6 +305,7 @@ fn of_side(model: &Model, name: Name, database: &Database, region: Region, rando
     verbs.extend(processes.map(|process| Verb::Kill(name, region, process)));
     if model.is_whole(region) {
         verbs.push(Verb::Kill(name, region, Process::Node(random.random_range(0..6))));
+        verbs.push(Verb::Drill(name, region));
     }
     if model.trouble.is_none()
         && database.sides[region]

@@ -51,11 +51,12 @@ impl World {
             let service = Service::nodes_only(&format!("operator-{}", NAMES[region]), options);
             let library = c_library::build(&service.cluster, "region_link");
             std::fs::create_dir(library.with_extension("so.ports")).unwrap();
-            start_supervisor(&service, &library);
-            service.start_gateway(0);
             (service, library)
         };
         let east = start(0, None);
+        // The west copies the keys that this makes.
+        east.0.start_supervisor();
+        east.0.kill_supervisor();
         let west = start(1, Some(east.0.cluster.layout.pki()));
         for (library, far) in [(&east.1, &west.0), (&west.1, &east.0)] {
             for node in &far.cluster.nodes {
@@ -72,6 +73,8 @@ impl World {
         };
         let pki = world.pki();
         for region in [0, 1] {
+            world.start_supervisor(region);
+            world.regions[region].start_gateway(0);
             let files = format!(
                 "--tls-ca {pki}/ca.pem --tls-cert {pki}/compute.pem --tls-key {pki}/compute.key --token {pki}/compute.token"
             );
@@ -158,7 +161,19 @@ impl World {
             NAMES[region]
         ));
         self.regions[region].kill_supervisor();
-        start_supervisor(&self.regions[region], &self.libraries[region]);
+        self.start_supervisor(region);
+    }
+
+    fn start_supervisor(&self, region: Region) {
+        let flags = [format!(
+            "--region={}={}",
+            NAMES[1 - region],
+            self.nodes(1 - region)
+        )];
+        let supervisor = &self.regions[region].supervisor;
+        supervisor
+            .start_with_environment(&flags, &[("LD_PRELOAD", &self.libraries[region])])
+            .unwrap();
     }
 
     pub fn fail(&mut self, trouble: Trouble) {
@@ -184,7 +199,7 @@ impl World {
     pub fn recover(&mut self, trouble: Trouble) {
         match trouble {
             Trouble::Link => self.link.restore(),
-            Trouble::Supervisor(region) => start_supervisor(&self.regions[region], &self.libraries[region]),
+            Trouble::Supervisor(region) => self.start_supervisor(region),
             Trouble::Zone(region, zone) => {
                 let cluster = &mut self.regions[region].cluster;
                 cluster
@@ -193,8 +208,8 @@ impl World {
                     .for_each(|node| cluster.start_node(node));
             }
             Trouble::Region(region) => {
+                self.start_supervisor(region);
                 let service = &mut self.regions[region];
-                start_supervisor(service, &self.libraries[region]);
                 service.start_gateway(0);
                 (0..6).for_each(|node| service.cluster.start_node(node));
             }
@@ -233,13 +248,6 @@ impl World {
             deadline(TIMEOUT / 2),
         )
     }
-}
-
-fn start_supervisor(service: &Service, library: &std::path::Path) {
-    let started = service
-        .supervisor
-        .start_with_environment(&[], &[("LD_PRELOAD", library)]);
-    started.unwrap();
 }
 
 fn deadline(after: Duration) -> impl Fn() -> bool {
