@@ -8,7 +8,9 @@ use axum::body::{Bytes, HttpBody};
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use super::failure::Failure;
@@ -35,7 +37,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
 /// A JSON object, whatever the content type says. An empty body or `null` counts as `{}`.
 pub struct Object<T>(pub T);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Object<T> {
+impl<S: Send + Sync, T: DeserializeOwned + Serialize> FromRequest<S> for Object<T> {
     type Rejection = Failure;
 
     async fn from_request(request: Request, _: &S) -> Result<Object<T>, Failure> {
@@ -49,13 +51,22 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Object<T> {
             text @ [b'{', ..] => text,
             _ => return Err(Problem::invalid("invalid body: expected a JSON object").into()),
         };
-        match Json::from_bytes(text) {
-            Ok(Json(value)) => Ok(Object(value)),
-            Err(error) => {
-                Err(Problem::invalid(format!("invalid body: {}", reason(&error.body_text()))).into())
-            }
+        let invalid = |reason: &str| Problem::invalid(format!("invalid body: {reason}"));
+        let Json(value) =
+            Json::<T>::from_bytes(text).map_err(|error| invalid(&reason(&error.body_text())))?;
+        match misplaced_array(&serde_json::from_slice(text).unwrap_or_default(), &json!(value)) {
+            Some(field) => Err(invalid(&format!("{field}: expected an object")).into()),
+            None => Ok(Object(value)),
         }
     }
+}
+
+/// Returns a field that was sent as an array, and read as something else. Serde takes an array's items for the fields of a struct.
+fn misplaced_array(sent: &Value, read: &Value) -> Option<String> {
+    sent.as_object()?.iter().find_map(|(name, value)| match value {
+        Value::Array(_) if !read[name].is_array() => Some(name.clone()),
+        _ => misplaced_array(value, &read[name]).map(|inner| format!("{name}.{inner}")),
+    })
 }
 
 pub async fn read_body(request: Request) -> Result<Bytes, Failure> {
