@@ -10,6 +10,7 @@ use pgdata::{AuthMethod, NewDirectory};
 use quorum::QuorumSet;
 use quorum::succession::STANDBY_LIMITS;
 use quorum::values::{ValueName, ValueVersion};
+use tokio::io::AsyncWriteExt;
 use types::VolumeControl;
 
 use super::local_files::client_config;
@@ -179,9 +180,42 @@ async fn initdb(spec: &Spec, placement: &Placement, locale: &Locale) -> Result<(
         "initdb has failed: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
+    if let Some(icu) = locale.name.as_ref().and_then(|name| name.strip_prefix(ICU)) {
+        check_language(icu, placement).await?;
+    }
     // With the counts of `initdb`, the first sleep would wait for an autovacuum of `template1`.
     pgdata::remove_tree(&pgdata().join("pg_stat/pgstat.stat"))?;
     Ok(std::fs::create_dir(pgdata().join(pgdata::OWN_DIRECTORY))?)
+}
+
+/// ICU takes an unknown language for the neutral one, and PostgreSQL 15 does not notice that.
+async fn check_language(icu: &str, placement: &Placement) -> Result<()> {
+    let language = String::from_iter(icu.chars().take_while(char::is_ascii_alphabetic)).to_lowercase();
+    let mut server = tokio::process::Command::new(placement.bin_directory.join("postgres"))
+        .args([
+            "--single",
+            "-D",
+            PGDATA,
+            "-F",
+            "-c",
+            "exit_on_error=on",
+            "template1",
+        ])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+    let query = format!(
+        "SELECT 1 / count(*) FROM pg_collation WHERE collname = '{language}-x-icu' OR '{language}' IN ('', 'root')\n"
+    );
+    let mut input = server.stdin.take().context("no input")?;
+    input.write_all(query.as_bytes()).await?;
+    drop(input);
+    ensure!(
+        server.wait().await?.success(),
+        "initdb has failed: ICU does not know the language \"{language}\""
+    );
+    Ok(())
 }
 
 /// Returns the parameters of the last writer that its log has recorded.

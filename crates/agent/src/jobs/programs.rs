@@ -88,7 +88,8 @@ pub fn check(program: &str, output: Output) -> Result<Vec<u8>> {
     };
     let text = String::from_utf8_lossy(&[&output.stderr, printed].concat())
         .trim()
-        .replace("psql:<stdin>:", "line ");
+        .replace("psql:<stdin>:", "line ")
+        .replace(&format!("\npassword retrieved from file \"{PASSWORD_FILE}\""), "");
     let message = format!("{program} has failed ({}): {text}", output.status);
     match output.status.code().is_none() || PASSING.iter().any(|words| text.contains(words)) {
         true => bail!(Problem::unavailable(message)),

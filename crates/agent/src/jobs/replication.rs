@@ -372,10 +372,23 @@ impl Replication<'_> {
     }
 }
 
+/// Puts the first line of its statement before each indented line.
+fn in_context(lines: &[String]) -> BTreeSet<String> {
+    let mut statement = "";
+    let described = lines.iter().map(|line| match line.strip_prefix("    ") {
+        Some(part) => format!("{statement} … {}", part.trim_end_matches(',')),
+        None => {
+            statement = line.trim_end_matches(" (");
+            statement.to_owned()
+        }
+    });
+    described.collect()
+}
+
 fn check_schema(before: &[String], now: &[String]) -> Result<()> {
-    let (old, new) = (BTreeSet::from_iter(before), BTreeSet::from_iter(now));
-    let added = new.difference(&old).map(|line| format!("+ {}", line.trim()));
-    let changes = some_of(added.chain(old.difference(&new).map(|line| format!("- {}", line.trim()))));
+    let (old, new) = (in_context(before), in_context(now));
+    let added = new.difference(&old).map(|line| format!("+ {line}"));
+    let changes = some_of(added.chain(old.difference(&new).map(|line| format!("- {line}"))));
     let message = format!(
         "the source's schema has changed since the copy, and such changes are not replicated: {changes}"
     );
@@ -391,7 +404,11 @@ pub async fn cut_over(work: &Work, source: &Remote, slot: &str, options: Cutover
     if !options.ignore_sessions {
         replication.refuse_sessions().await?;
     }
-    check_schema(&baseline.schema, &replication.schema(None).await?)?;
+    let schema = replication.schema(None).await;
+    check_schema(
+        &baseline.schema,
+        &schema.context("cannot read the source's schema, which may have changed since the copy")?,
+    )?;
     let facts = Facts::of(work, source).await?;
     let last_commit = replication.catch_up().await?;
     replication.copy_rest(&facts, &baseline).await?;

@@ -55,7 +55,12 @@ impl Service {
         // If the other region does not answer, this one's password is the best that is known.
         drop(self.copy_password(database.record(), PASSWORD_TIMEOUT).await);
         let record = database.record();
-        require_complete(&record).map(|()| self.access_of(&record))
+        // Applications are prepared for a cutover before it.
+        let operation = self.lifecycle(name, record.volume).operation;
+        if operation.is_none_or(|it| it.awaits != Some(api::Awaited::Cutover)) {
+            require_complete(&record)?;
+        }
+        Ok(self.access_of(&record))
     }
 
     pub async fn logs(&self, name: &DatabaseName, lines: usize) -> Result<Logs, Problem> {

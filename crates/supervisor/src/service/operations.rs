@@ -294,8 +294,11 @@ impl Service {
     pub(super) async fn running_operation(&self, id: Uuid) -> Result<(Record, Pending), Problem> {
         let operation = self.operation(id).await?;
         let mut all = self.parts.volumes.pending().into_iter();
+        let reason = operation
+            .problem
+            .map_or(String::new(), |problem| format!(": {problem}"));
         all.find(|(_, pending)| pending.operation.id == id && pending.outcome.is_none())
-            .ok_or_else(|| Problem::conflict(format!("the {} has ended", operation.action.noun())))
+            .ok_or_else(|| Problem::conflict(format!("the {} has ended{reason}", operation.action.noun())))
     }
 
     fn start_rebuild(&self, volume: types::VolumeId, operation: Operation) {

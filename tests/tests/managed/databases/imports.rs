@@ -84,7 +84,8 @@ fn an_import_is_equal_or_names_the_difference() {
         "{shown}"
     );
     load.wait_for_progress(20, TIMEOUT);
-    assert_refused(&service, &["uri", "shop"], "not complete");
+    let shop: Access = service.database(&["uri", "shop"]);
+    assert!(service.try_psql(&shop.uri, "SELECT").is_err());
     assert_refused(&service, &["cutover", "shop"], "still has sessions");
     assert_refused(
         &service,
@@ -95,19 +96,18 @@ fn an_import_is_equal_or_names_the_difference() {
     sql::execute(&mut sql::connect(&uri), LATER);
     sql::execute(
         &mut admin,
-        "CREATE TABLE forgotten (); ALTER TABLE forgotten OWNER TO tenant",
+        "CREATE TABLE forgotten (); ALTER TABLE forgotten OWNER TO tenant; ALTER TABLE scratch ADD note text",
     );
     assert_refused(
         &service,
         &["cutover", "shop", "--ignore-sessions"],
-        "+ CREATE TABLE public.forgotten",
+        "+ CREATE TABLE public.forgotten, + CREATE UNLOGGED TABLE public.scratch … note text",
     );
-    sql::execute(&mut admin, "DROP TABLE forgotten");
+    sql::execute(&mut admin, "DROP TABLE forgotten; ALTER TABLE scratch DROP note");
     let expected = sql::value(&mut admin, SUMMARY);
     drop(admin);
     service.run(&["cutover", "shop"]);
 
-    let shop: Access = service.database(&["uri", "shop"]);
     ledger.check(&mut connect(&shop.uri));
     assert_eq!(service.psql(&shop.uri, SUMMARY), expected);
     let facts = "SELECT (TABLE scratch), current_setting('search_path'), has_table_privilege('readers', 'keyless', 'SELECT'),
@@ -263,9 +263,13 @@ mod long {
         let wrong = uri.replace("s3cr", "s3cr-wrong");
         let refusal = service.refused(&["import", "shop", "--from", &wrong]);
         assert!(
-            refusal.contains("password authentication failed") && !refusal.contains("s3cr"),
+            refusal.contains("password authentication failed")
+                && !refusal.contains("s3cr")
+                && !refusal.contains("pgpass"),
             "{refusal}"
         );
+        let list = capture(service.quorumctl().args(["database", "list"])).unwrap();
+        assert!(list.contains("import failed"), "{list}");
         assert_eq!(stock.replication("tenant"), "0");
 
         service.run(&[
@@ -286,11 +290,9 @@ mod long {
             "LATIN1|1"
         );
         await_volumes(&service, 1);
-        assert_refused(
-            &service,
-            &["create", "other", "--locale=xx_XX.UTF-8"],
-            "invalid locale",
-        );
+        for locale in ["--locale=xx_XX.UTF-8", "--locale=icu:xx-DE"] {
+            assert_refused(&service, &["create", "other", locale], "invalid locale");
+        }
         assert_eq!(names(&service), ["shop"]);
     }
 

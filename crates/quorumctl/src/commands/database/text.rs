@@ -124,7 +124,7 @@ pub fn list(databases: &[DatabaseDetails]) -> String {
         let connections: u32 = database.computes.iter().map(|compute| compute.connections).sum();
         vec![
             database.name.to_string(),
-            [word(database.state)]
+            [unfinished_creation(lifecycle).unwrap_or_else(|| word(database.state))]
                 .into_iter()
                 .chain((database.regions.role == Role::Follower).then(|| "follower".to_owned()))
                 .chain(running(lifecycle).map(|operation| operation.action.noun().to_owned()))
@@ -161,7 +161,10 @@ pub fn show(DatabaseDetails { database, lifecycle }: &DatabaseDetails) -> String
             "database",
             [format!("{} (PostgreSQL {})", database.name, database.postgres)],
         ),
-        field("state", [word(database.state)]),
+        field(
+            "state",
+            [unfinished_creation(lifecycle).unwrap_or_else(|| word(database.state))],
+        ),
         field(
             "awake because",
             database.awake_reasons.iter().map(|reason| &reason.detail),
@@ -190,6 +193,13 @@ pub fn show(DatabaseDetails { database, lifecycle }: &DatabaseDetails) -> String
         sections.push(computes(&database.computes));
     }
     sections.join("\n")
+}
+
+/// Describes a database whose operation has ended without giving it data.
+fn unfinished_creation(lifecycle: &Lifecycle) -> Option<String> {
+    let operation = lifecycle.operation.as_ref()?;
+    (lifecycle.is_placeholder && operation.state != OperationState::Running)
+        .then(|| format!("{} {}", operation.action.noun(), word(operation.state)))
 }
 
 fn running(lifecycle: &Lifecycle) -> Option<&Operation> {
