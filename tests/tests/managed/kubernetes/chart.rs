@@ -51,6 +51,17 @@ fn a_release_survives_mistakes_and_maintenance() {
             cluster.psql(&cluster.secret("shop", "uri"), "SELECT sum(a) FROM t"),
             "3"
         );
+        the_operator_knows_the_other_regions(cluster);
+    });
+}
+
+fn the_operator_knows_the_other_regions(cluster: &Installation) {
+    cluster.step("name two regions");
+    let regions = json!({"east": ["127.0.0.1:1", "127.0.0.1:2"], "west": ["127.0.0.1:3"]});
+    cluster.deploy(json!({"regions": regions, "nodes": {"storage": {"size": "200Gi"}}}));
+    wait_for("a choice of regions", TIMEOUT, || {
+        let refusal = cluster.try_quorumctl("follow blog").unwrap_err();
+        refusal.contains("--region: east, west")
     });
 }
 

@@ -60,14 +60,18 @@ fn operation_of(service: &Service, name: &str) -> Option<Operation> {
         .operation
 }
 
-/// Runs a command for `shop`. With `step`, its supervisor is killed as soon as the progress has that word, and the command waits.
+/// Runs a command for `shop`. With `step`, its supervisor is killed as soon as the progress has those words, and the command waits.
+/// A step that is too short to be seen for certain is followed by `|` and a later one.
 #[track_caller]
 fn operate(service: &Service, arguments: &[&str], step: Option<&str>) -> Operation {
     std::thread::scope(|scope| {
         let command = scope.spawn(|| service.database::<Operation>(arguments));
         if let Some(step) = step {
             let is_due = |it: Operation| {
-                it.state == OperationState::Running && it.progress.is_some_and(|it| it.contains(step))
+                it.state == OperationState::Running
+                    && it
+                        .progress
+                        .is_some_and(|it| step.split('|').any(|words| it.contains(words)))
             };
             while !operation_of(service, "shop").is_some_and(is_due) {
                 assert!(

@@ -34,7 +34,11 @@ fn live(name: &str, kills: bool) {
             at("copying the"),
         );
     });
-    operate(east, &["cutover", "shop"], at("copying sequences"));
+    operate(
+        east,
+        &["cutover", "shop"],
+        at("copying sequences|comparing|trying the new"),
+    );
     let shop: Access = east.database(&["uri", "shop"]);
     let (near, far) = (east.gateways[0].address(), west.gateways[0].address());
     let uri = &without_tls(&shop.uri.replace(&near, &format!("{near},{far}")));

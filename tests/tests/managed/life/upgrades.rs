@@ -109,3 +109,39 @@ fn a_failed_or_canceled_upgrade_leaves_the_database_serving_and_a_branch_stays_h
     service.run(&["upgrade", "branch", "--to=18", "--yes"]);
     assert_eq!(service.psql(&branch.uri, "SHOW pg_quorum.allow_workers"), "off");
 }
+
+#[test]
+fn a_database_keeps_its_shares_through_an_upgrade_an_import_and_an_undeletion() {
+    let options = Options {
+        archive: true,
+        ..Options::default()
+    };
+    let service = Service::start_with("life-shares", with_both_versions(options));
+    let shop = service.create("shop", &["--postgres=15", "--shares=2"]);
+    let uri = without_tls(&shop.uri);
+    let mut ledger = Ledger::prepare_at(&service.supervisor.binaries, &uri, 1);
+    let dump = service.directory().join("dump").display().to_string();
+    let steps: [&[&[&str]]; 3] = [
+        &[&UPGRADE],
+        &[
+            &["export", "shop", "--to", &dump],
+            &["import", "shop", "--from", &dump, "--yes"],
+        ],
+        &[&["delete", "shop", "--yes"], &["undelete", "shop"]],
+    ];
+    for commands in steps {
+        let load = ledger.start_at(&uri, 2);
+        load.wait_for_progress(10, TIMEOUT);
+        ledger.finish(load);
+        for command in commands {
+            service.run(command);
+        }
+        ledger.check(&mut connect(&uri));
+        assert_eq!(
+            service.show("shop").layout.unwrap().share_count,
+            2,
+            "{commands:?}"
+        );
+    }
+    assert_eq!(major(&service, &uri), "18");
+}
