@@ -38,7 +38,7 @@ pub use problem::{Problem, ProblemKind};
 pub use regions::{Follower, LossBound, Regions, Relay, RelayState, Role, Source};
 pub use requests::{Access, Adopt, Branch, Change, Create, Failover};
 pub use reqwest::Method;
-pub use routes::{KeyPair, NodeCredentials, Route, Routes, Woken};
+pub use routes::{KeyPair, NodeCredentials, RegionRoutes, Route, Routes, Woken};
 pub use storage::{CopyState, Diagnosis, Finding, FindingStatus, SegmentCopy, Storage};
 #[doc(hidden)]
 pub use uri::split_password;

@@ -23,6 +23,17 @@ pub struct Routes {
     pub routes: Vec<Route>,
 }
 
+/// The routes as the API returns them. OpenAPI describes this under the name `Routes`.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct RegionRoutes {
+    #[serde(flatten)]
+    pub routes: Routes,
+    /// Whether a database without a route may be in another region.
+    #[serde(default)]
+    pub has_other_regions: bool,
+}
+
 /// A certificate and its key, as PEM.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct KeyPair {

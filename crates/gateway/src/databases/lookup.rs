@@ -58,8 +58,8 @@ async fn look_up(database: &Database, routes: &Routes, nodes: &mut Option<Nodes>
         return Ok(RunningServers::default());
     }
     if let Some(Nodes { list, version }) = nodes {
-        if *version != table.source.version {
-            version.clone_from(&table.source.version);
+        if *version != table.source.routes.version {
+            version.clone_from(&table.source.routes.version);
             write_config()?;
         }
         if let Ok(servers) = list.running().await {
@@ -77,7 +77,7 @@ async fn look_up(database: &Database, routes: &Routes, nodes: &mut Option<Nodes>
     })?;
     *nodes = Some(Nodes {
         list,
-        version: table.source.version.clone(),
+        version: table.source.routes.version.clone(),
     });
     Ok(servers)
 }

@@ -104,7 +104,7 @@ impl Routes {
                 Some(table) => tokio::select! {
                     biased;
                     () = self.demand.notified() => {}
-                    () = self.update(Some(&table.source.version)) => continue,
+                    () = self.update(Some(&table.source.routes.version)) => continue,
                 },
                 None => drop(timeout(RETRY_PAUSE, self.demand.notified()).await),
             }
@@ -129,7 +129,7 @@ impl Routes {
             None => ("/v1/gateway/routes".to_owned(), FETCH_TIMEOUT),
         };
         let answer = timeout(limit, self.supervisor.call(api::Method::GET, &path)).await;
-        let routes: api::Routes = answer.context("the supervisor does not answer")??;
+        let routes: api::RegionRoutes = answer.context("the supervisor does not answer")??;
         if self.table().is_none_or(|table| table.source != routes) {
             self.table.send_replace(Some(Arc::new(Table::new(routes)?)));
         }

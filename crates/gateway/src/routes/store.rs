@@ -58,7 +58,7 @@ impl Store {
     /// Writes the credentials with which to ask the nodes about a database, and returns the configuration that uses them.
     pub fn client_config(&self, table: &Table, route: &Route) -> Result<ClientConfig> {
         let mut transport = Transport::default();
-        if let Some(api::NodeCredentials { authority, client }) = &table.source.node_credentials {
+        if let Some(api::NodeCredentials { authority, client }) = &table.source.routes.node_credentials {
             let both = self.put("client.pem", &format!("{}\n{}", client.certificate, client.key))?;
             let files = TlsFiles {
                 authority: self.put("authority.pem", authority)?,
@@ -71,7 +71,7 @@ impl Store {
             transport.token = Some(TokenFile::new(self.put(&token_name(route.volume), token)?));
         }
         Ok(ClientConfig {
-            nodes: table.source.nodes.clone(),
+            nodes: table.source.routes.nodes.clone(),
             volume: Some(route.volume),
             transport,
         })

@@ -19,7 +19,7 @@ const NAMING_HINT: &str =
 
 /// One version of the routes, ready for use.
 pub struct Table {
-    pub source: api::Routes,
+    pub source: api::RegionRoutes,
     pub certificate: Arc<CertifiedKey>,
     routes: HashMap<DatabaseName, Arc<Route>>,
 }
@@ -106,12 +106,13 @@ impl Route {
 
 impl Table {
     /// Leaves out invalid routes, so that one database does not block the others.
-    pub fn new(source: api::Routes) -> Result<Table> {
+    pub fn new(source: api::RegionRoutes) -> Result<Table> {
         let connector =
-            verifying_connector(&source.compute_authority).context("invalid authority of computes")?;
-        let certificate = certified_key(&source.certificate).context("invalid certificate for gateways")?;
+            verifying_connector(&source.routes.compute_authority).context("invalid authority of computes")?;
+        let certificate =
+            certified_key(&source.routes.certificate).context("invalid certificate for gateways")?;
         let mut routes = HashMap::new();
-        for route in &source.routes {
+        for route in &source.routes.routes {
             match Route::new(route, &connector) {
                 Ok(route) => drop(routes.insert(route.name.clone(), Arc::new(route))),
                 Err(error) => tracing::warn!("ignoring the route of {}: {error:#}", route.name),
@@ -152,7 +153,12 @@ impl Table {
         };
         let route = self.routes.get(&endpoint.name).ok_or_else(|| {
             let message = format!("database \"{}\" does not exist at this gateway", endpoint.name);
-            Refusal::new(sqlstate::UNKNOWN_DATABASE, message).with_hint(NAMING_HINT)
+            // Only this code makes libpq try the next host of a URI.
+            let code = match self.source.has_other_regions {
+                true => sqlstate::CANNOT_CONNECT_NOW,
+                false => sqlstate::UNKNOWN_DATABASE,
+            };
+            Refusal::new(code, message).with_hint(NAMING_HINT)
         })?;
         route.admit(request.address)?;
         Ok(Destination {
@@ -164,7 +170,8 @@ impl Table {
 
     fn split_host(&self, host: &str) -> Option<Endpoint> {
         let (label, domain) = host.trim_end_matches('.').split_once('.')?;
-        Endpoint::parse(label).filter(|_| domain.eq_ignore_ascii_case(self.source.host.trim_end_matches('.')))
+        Endpoint::parse(label)
+            .filter(|_| domain.eq_ignore_ascii_case(self.source.routes.host.trim_end_matches('.')))
     }
 }
 
@@ -215,7 +222,7 @@ mod tests {
             is_stopped: name == "off",
         };
         let certificate = self_signed().unwrap();
-        let source = api::Routes {
+        let routes = api::Routes {
             version: "1".into(),
             nodes: Vec::new(),
             node_credentials: None,
@@ -224,7 +231,11 @@ mod tests {
             host: "DB.example".into(),
             routes: ["shop", "blog", "off"].map(route).into(),
         };
-        Table::new(source).unwrap()
+        Table::new(api::RegionRoutes {
+            routes,
+            has_other_regions: false,
+        })
+        .unwrap()
     }
 
     fn outcome(address: &str, host: &str, user: &str) -> String {

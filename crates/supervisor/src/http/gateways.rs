@@ -1,6 +1,6 @@
 //! The routes for gateways. The comments on the handlers are their descriptions in OpenAPI.
 
-use api::{Problem, Routes, Woken};
+use api::{Problem, RegionRoutes, Routes, Woken};
 use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
@@ -30,10 +30,13 @@ struct RoutesQuery {
 /// List the routes to all databases.
 #[utoipa::path(get, path = "/v1/gateway/routes", params(RoutesQuery),
     security(("gateway" = [])), responses((status = OK, body = Routes), Failure))]
-async fn list_routes(State(service): State<Service>, uri: Uri) -> Answer<Routes> {
+async fn list_routes(State(service): State<Service>, uri: Uri) -> Answer<RegionRoutes> {
     let Query(RoutesQuery { known }) =
         Query::try_from_uri(&uri).map_err(|_| Problem::invalid("invalid query: expected known=VERSION"))?;
-    Ok(Json(service.routes(known).await?))
+    Ok(Json(RegionRoutes {
+        routes: service.routes(known).await?,
+        has_other_regions: service.has_other_regions(),
+    }))
 }
 
 /// Wake a database, and wait for its writer.

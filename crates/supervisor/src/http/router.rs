@@ -14,7 +14,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use utoipa::OpenApi;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
-use utoipa::openapi::{self, Ref, RefOr, Schema};
+use utoipa::openapi::{self, ObjectBuilder, Ref, RefOr, Schema, Type};
 
 use super::extract::MAX_BODY_BYTES;
 use super::failure::Failure;
@@ -83,7 +83,7 @@ pub fn router(service: Service, changes: Arc<dyn Changes>, tokens: Tokens) -> Re
         .layer(map_response(async |response: Response| (HEADERS, response))))
 }
 
-/// The routes return [`api::DatabaseDetails`], whose schema keeps its released name.
+/// The routes return [`api::DatabaseDetails`] and [`api::RegionRoutes`], whose schemas keep their released names.
 fn describe_details(description: &mut openapi::OpenApi) {
     let schemas = &mut description.components.get_or_insert_default().schemas;
     if let Some(RefOr::T(Schema::Object(database))) = schemas.get_mut("Database") {
@@ -92,6 +92,14 @@ fn describe_details(description: &mut openapi::OpenApi) {
             .properties
             .insert("lifecycle".to_owned(), lifecycle.into());
         database.required.push("lifecycle".to_owned());
+    }
+    if let Some(RefOr::T(Schema::Object(routes))) = schemas.get_mut("Routes") {
+        let flag = ObjectBuilder::new().schema_type(Type::Boolean).description(Some(
+            "Whether a database without a route may be in another region.",
+        ));
+        routes
+            .properties
+            .insert("has_other_regions".to_owned(), flag.into());
     }
 }
 

@@ -32,6 +32,10 @@ impl Service {
         }
     }
 
+    pub(crate) fn has_other_regions(&self) -> bool {
+        self.parts.volumes.has_other_regions()
+    }
+
     pub async fn wake(&self, volume: Uuid) -> Result<Woken, Problem> {
         self.load().await?;
         let database = self.of_volume(VolumeId(volume));

@@ -43,6 +43,10 @@ impl Volumes {
         self.0.regions.lock().extend(regions);
     }
 
+    pub(crate) fn has_other_regions(&self) -> bool {
+        !self.0.regions.lock().is_empty()
+    }
+
     fn region(&self, name: Option<&str>) -> Result<Vec<String>, Problem> {
         let regions = self.0.regions.lock();
         let names = Vec::from_iter(regions.keys().map(String::as_str)).join(", ");

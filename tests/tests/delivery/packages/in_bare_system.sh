@@ -1,23 +1,8 @@
 # Runs in a bare Debian without a network: the manual's commands, then checks. $1 is PostgreSQL's major version.
-set -euo pipefail
-trap 'echo "failed: $BASH_COMMAND" >&2; tail -n 10 /downloads/*.log /var/log/postgresql/* >&2' ERR
+source /downloads/common.sh
 major=$1
-cd /downloads
-export DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8
-echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false";' >/etc/apt/apt.conf.d/unattended
-echo '127.0.0.1 localhost' >/etc/hosts
-
-source systemctl.sh
 
 query() { runuser -u postgres -- psql --cluster "$major/demo" -Atc "$1"; }
-
-eventually() {
-    local deadline=$((SECONDS + 60))
-    until "$@"; do
-        ((SECONDS < deadline)) || return 1
-        sleep 0.2
-    done
-}
 
 SECONDS=0
 source manual-1.sh >manual.log

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use deployment::{
     Account, Binaries, RELEASE_TEST_DISKS, as_root, bare_root_archive, capture, debian_release,
-    package_directory, workspace_root,
+    installation_root, package_directory, workspace_root,
 };
 use pg_quorum_tests::scratch::Scratch;
 use types::PgMajor;
@@ -25,9 +25,9 @@ pub fn manual_commands(number: usize, major: PgMajor) -> String {
     commands.replace(" 17", &format!(" {major}"))
 }
 
-/// Runs `in_bare_system.sh`. Its processes and mounts end with its namespaces, and no directory of this machine is
-/// mounted there.
-fn install_and_run(major: PgMajor) {
+/// Runs a script in a bare system, to whose root `prepare` may add. Its processes and mounts end with its namespaces, and no
+/// directory of this machine is mounted there.
+fn install_and_run(major: PgMajor, script: &str, prepare: impl FnOnce(&Path)) {
     let scratch = Scratch::new(&Account::for_servers().unwrap(), "packages");
     let root = scratch.path().join("root");
     let downloads = root.join("downloads");
@@ -36,7 +36,8 @@ fn install_and_run(major: PgMajor) {
     for (name, text) in [
         ("manual-1.sh", manual_commands(1, major).as_str()),
         ("manual-2.sh", &manual_commands(2, major)),
-        ("test.sh", include_str!("in_bare_system.sh")),
+        ("test.sh", script),
+        ("common.sh", include_str!("common.sh")),
         ("systemctl.sh", include_str!("systemctl.sh")),
         ("databases.sh", include_str!("databases.sh")),
     ] {
@@ -52,6 +53,8 @@ fn install_and_run(major: PgMajor) {
             .arg(&root),
     )
     .unwrap();
+
+    prepare(&root);
 
     let enter = r#"ip link set lo up && mount -t proc proc "$0/proc" && mount -t tmpfs tmpfs "$0/dev/shm" &&
         exec env -i HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin chroot "$0" bash /downloads/test.sh "$1""#;
@@ -81,8 +84,21 @@ fn install_and_run(major: PgMajor) {
 fn the_commands_of_the_manual_work_in_a_bare_debian_12_and_a_bare_debian_13() {
     std::thread::scope(|scope| {
         for major in [PgMajor::V15, PgMajor::V17] {
-            scope.spawn(move || install_and_run(major));
+            scope.spawn(move || install_and_run(major, include_str!("in_bare_system.sh"), |_| {}));
         }
+    });
+}
+
+/// No release of Debian has both versions. So the files of 18 are copied, with their libraries and without the extension.
+#[test]
+fn a_database_keeps_its_uri_and_its_commits_for_life() {
+    let add = r#"tar -c --exclude='pg_quorum[.-]*' "$0" | tar -xC "$1" && cd "$1" && mkdir downloads/18 &&
+        cp "$2"/postgresql-18-pg-quorum_*.deb downloads/18 &&
+        for part in lib share; do mkdir -p usr/$part/postgresql && ln -s "$0/usr/$part/postgresql/18" usr/$part/postgresql; done"#;
+    install_and_run(PgMajor::V15, include_str!("life.sh"), |root| {
+        let mut shell = as_root("sh").unwrap();
+        shell.args(["-c", add]).arg(installation_root(PgMajor::V18));
+        capture(shell.arg(root).arg(package_directory(PgMajor::V18))).unwrap();
     });
 }
 

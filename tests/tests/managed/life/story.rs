@@ -77,6 +77,8 @@ fn live(name: &str, kills: bool) {
     check(&ledger);
 
     east.run(&["delete", "shop", "--yes"]);
+    // Unlike the ledger's driver, libpq tries the next host only after certain errors.
+    assert_eq!(east.psql(uri, "SELECT 1"), "1");
     under_load(&mut ledger, uri, || {});
     west.run(&["delete", "shop", "--yes"]);
     operate(west, &["undelete", "shop", "--yes"], at("trying the new"));
