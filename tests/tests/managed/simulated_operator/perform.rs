@@ -388,8 +388,8 @@ impl Operator<'_> {
     fn rejoin(&mut self, name: &str) {
         let primary = self.primary(name);
         self.run::<Value>(1 - primary, &format!("database rejoin {name} --yes"));
-        let listed: Vec<Value> = self.world.volumes(1 - primary);
-        let names = listed.iter().filter_map(|volume| volume["name"].as_str());
+        let listed: Vec<DatabaseDetails> = self.world.run(1 - primary, "database list");
+        let names = listed.iter().map(|it| it.database.name.as_str());
         let clones = Vec::from_iter(names.filter(|volume| volume.starts_with(&format!("{name}-lost-"))));
         let uri = self.model.database(name).side(primary).access.uri.clone();
         let mut kept = eventually(|| checks::rows(self.world, &uri));

@@ -216,11 +216,6 @@ impl World {
         }
     }
 
-    /// Returns the list of volumes. The command fails while copies are missing, but still prints it.
-    pub fn volumes(&self, region: Region) -> Vec<serde_json::Value> {
-        serde_json::from_slice(&self.command(region, "volume list").output().unwrap().stdout).unwrap()
-    }
-
     /// Returns a position of each node that answers, by its key in `node status`.
     pub fn positions(&self, region: Region, name: &str, key: &str) -> Vec<u64> {
         let output = self
