@@ -16,7 +16,14 @@ pub fn describe(located: &LocatedVolume) -> Regions {
             .relay_report()
             .map_or_else(Relay::default, |listing| relay(&listing, Lsn::INVALID)),
     });
-    let followers = located.followers().into_iter().map(|listing| Follower {
+    let mut listings = located.followers();
+    // The source's reports as a follower outlast a switchover for a moment.
+    listings.retain(|it| {
+        source
+            .as_ref()
+            .is_none_or(|source| source.volume != it.report.volume.0)
+    });
+    let followers = listings.into_iter().map(|listing| Follower {
         volume: listing.report.volume.0,
         relay: relay(&listing, durable_end(located)),
         name: Some(listing.report.name).filter(|name| !name.is_empty()),

@@ -167,6 +167,8 @@ pub struct Replacement {
     pub keep_ms: u64,
     /// The volume with the earlier data, if that is not the replaced one.
     pub predecessor: Option<VolumeId>,
+    /// After a rejoin, the time from which the replaced volume has another history than the database.
+    pub forked_at_ms: Option<u64>,
     /// The new volume, once it is complete.
     pub successor: Option<VolumeId>,
 }

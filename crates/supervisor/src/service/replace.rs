@@ -34,6 +34,7 @@ pub(super) fn discarding(content: Content, predecessor: Option<VolumeId>) -> Wor
         content,
         keep_ms: 0,
         predecessor,
+        forked_at_ms: None,
         successor: None,
     })
 }
@@ -73,6 +74,7 @@ impl Service {
                 content,
                 keep_ms,
                 predecessor: None,
+                forked_at_ms: None,
                 successor: None,
             }),
             new: None,
@@ -233,7 +235,7 @@ impl Service {
                 *lifecycle = Lifecycle {
                     predecessor: Some(Predecessor {
                         volume: replacement.predecessor.unwrap_or(old.volume),
-                        until_ms: now_ms(),
+                        until_ms: replacement.forked_at_ms.unwrap_or_else(now_ms),
                     }),
                     is_placeholder: false,
                     pending: None,

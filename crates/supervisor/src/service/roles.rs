@@ -166,7 +166,8 @@ impl Service {
         }
         attempt.run.progress.set("fencing the volume".to_owned());
         let undoes = matches!(&attempt.pending.operation.action, Action::Rejoin(it) if it.undo_promotion);
-        let Some((successor, lost)) = volumes.prepare_rejoin(old.volume, source.clone(), undoes).await?
+        let Some((successor, lost, forked_at_ms)) =
+            volumes.prepare_rejoin(old.volume, source.clone(), undoes).await?
         else {
             return Ok(None);
         };
@@ -203,7 +204,7 @@ impl Service {
             pending
                 .replacement_mut()
                 .into_iter()
-                .for_each(|it| it.predecessor = Some(kept.volume));
+                .for_each(|it| it.forked_at_ms = Some(forked_at_ms));
         };
         self.save_step(old, save).await?;
         let next = Record {

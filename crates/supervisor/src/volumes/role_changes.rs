@@ -9,6 +9,7 @@ use client::LocatedVolume;
 use operations::Context;
 use operations::archive::restore::Request;
 use operations::archive::source::flush;
+use operations::clone::moment::last_transaction;
 use operations::followed::Followed;
 use operations::follower::rejoin::{self, Lost};
 use operations::follower::seed::RestoredSeed;
@@ -102,7 +103,9 @@ impl Volumes {
                 },
                 only,
             )),
-            Err(found) if found.is_empty() => Err(Problem::conflict(format!("that region has no {what}"))),
+            Err(found) if found.is_empty() => Err(Problem::conflict(format!(
+                "the other region has no {what}: run this in the region that is to follow"
+            ))),
             Err(_) => Err(Problem::conflict(format!("that region has more than one {what}"))),
         }
     }
@@ -152,15 +155,22 @@ impl Volumes {
         }
     }
 
+    /// Returns the successor, the clone, and the time of the last transaction that both have. That is 0 if it is unknown.
     pub(crate) async fn prepare_rejoin(
         &self,
         volume: VolumeId,
         source: SourceVolume,
         undo_promotion: bool,
-    ) -> Result<Option<(VolumeId, Lost)>, Problem> {
+    ) -> Result<Option<(VolumeId, Lost, u64)>, Problem> {
         let request = self.rejoin_request(undo_promotion);
         let prepare = async move |context: Context<'_>| {
-            rejoin::prepare(context, &request, &locate_source(context, &source).await?).await
+            let source = locate_source(context, &source).await?;
+            let Some((successor, lost)) = rejoin::prepare(context, &request, &source).await? else {
+                return Ok(None);
+            };
+            let last = last_transaction(&context.config()?, lost.fork_lsn.parse()?).await;
+            let last_ms = last.map_or(0, |time| time.0.unsigned_abs() / 1000);
+            Ok(Some((successor, lost, last_ms)))
         };
         let prepared = self.operate(Some(volume), prepare).await?;
         self.refresh().await.map(|_| prepared)

@@ -18,6 +18,8 @@ fn await_rows(service: &Service, uri: &str, rows: &str) {
 fn a_rejoin_keeps_the_uri_and_the_commits_that_a_promotion_has_lost() {
     let Regions { west, east } = &mut Regions::start("life-regions");
     let shop = east.create("shop", &["--allow=127.0.0.1"]);
+    let now = "SELECT to_json(clock_timestamp()) #>> '{}'";
+    let before_fork = east.psql(&shop.uri, now);
     east.psql(&shop.uri, "CREATE TABLE t AS SELECT 1 n");
     assert!(west.refused(&["follow", "shp"]).contains("has no database shp"));
     assert!(
@@ -55,6 +57,7 @@ fn a_rejoin_keeps_the_uri_and_the_commits_that_a_promotion_has_lost() {
         "{promotion:?}"
     );
     west.psql(&follower.uri, "INSERT INTO t VALUES (3)");
+    let after_fork = west.psql(&follower.uri, now);
 
     (0..6).for_each(|node| east.cluster.start_node(node));
     east.start_supervisor();
@@ -73,4 +76,9 @@ fn a_rejoin_keeps_the_uri_and_the_commits_that_a_promotion_has_lost() {
     east.run(&["switchover", "shop"]);
     east.psql(&shop.uri, "INSERT INTO t VALUES (4)");
     await_rows(west, &follower.reader_uri, "1,3,4");
+
+    let past: Access = east.database(&["branch", "shop", "past", "--time", &after_fork]);
+    await_rows(east, &past.uri, "1,3");
+    let refusal = east.refused(&["branch", "shop", "early", "--time", &before_fork]);
+    assert!(refusal.contains(&format!("--from {}", shop.volume)), "{refusal}");
 }

@@ -278,7 +278,7 @@ impl Session {
             .flat_map(|details| &details.database.regions.followers)
         {
             eprintln!(
-                "quorumctl: volume {} follows this database, and will stay without a source: promote or delete it",
+                "quorumctl: volume {} was last seen following this database. If it still does, it will stay without a source: promote or delete it then",
                 follower.volume
             );
         }
@@ -290,7 +290,7 @@ impl Session {
             ask_for_name(
                 name,
                 &format!("Delete database {name} and all of its data? Only an archive can bring it back."),
-                &format!("deleting database {name} cannot be undone"),
+                &format!("only an archive could bring database {name} back"),
                 "deleted",
             )?;
         }

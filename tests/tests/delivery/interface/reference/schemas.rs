@@ -15,7 +15,11 @@ pub fn api(document: &Value) -> Page {
     let is_common = |(status, response): &(&String, &Value)| {
         operations(document).all(|(_, operation)| operation["responses"][status] == **response)
     };
-    let body_type = |message| body(document, message).map_or("no body".to_owned(), type_of);
+    let body_type = |message| match body(document, message) {
+        Some(schema) => type_of(schema),
+        None if message["content"]["application/octet-stream"].is_object() => "bytes".to_owned(),
+        None => "no body".to_owned(),
+    };
     let mut errors = Vec::new();
     page.add("## Routes");
     for (route, operation) in operations(document) {
