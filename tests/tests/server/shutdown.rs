@@ -468,6 +468,19 @@ fn a_crash_restart_waits_for_its_nodes_and_only_a_stop_ends_it() {
     });
     assert_eq!(sql::value(&mut cluster.connect(), "SELECT a FROM t"), "7");
     assert_eq!(cluster.server.postmaster(), Some(postmaster));
+    // The restart drops waiting connections, so the postmaster must not wait in `accept` for one that it has just seen.
+    let never_blocks = |entry: std::fs::DirEntry| {
+        let info = format!("/proc/{postmaster}/fdinfo/{}", entry.file_name().display());
+        let info = std::fs::read_to_string(info).ok()?;
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
+        let is_socket = std::fs::read_link(entry.path())
+            .ok()?
+            .to_str()?
+            .starts_with("socket:");
+        Some(is_socket && u32::from_str_radix(flags.trim(), 8).ok()? & 0o4000 != 0)
+    };
+    let descriptors = std::fs::read_dir(format!("/proc/{postmaster}/fd")).unwrap();
+    assert!(descriptors.flatten().filter_map(never_blocks).any(|it| it));
 
     crash(&mut cluster);
     let began = Instant::now();

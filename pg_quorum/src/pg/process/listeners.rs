@@ -31,7 +31,7 @@ impl SuspendedListeners {
         let descriptors = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let mut suspended = SuspendedListeners::default();
         for socket in descriptors.filter(|descriptor| option(*descriptor, libc::SO_ACCEPTCONN) == Some(1)) {
-            if is_on_tcp_port(socket) {
+            if is_on_tcp_port(socket) && stop_blocking(socket).is_ok() {
                 // SAFETY: plain numbers. Linux stops listening, and keeps the address that the socket was bound to.
                 if unsafe { libc::shutdown(socket, libc::SHUT_RD) } == 0 {
                     suspended.tcp.push(socket);
@@ -95,6 +95,13 @@ fn is_on_tcp_port(socket: RawFd) -> bool {
     listener
         .local_addr()
         .is_ok_and(|address| i32::from(address.port()) == server::port())
+}
+
+/// The shutdown drops the connections that wait. If `ServerLoop` (postmaster.c 15.20) has just seen one, it calls `accept` after the
+/// attach, and would ignore all signals until the next client comes. Accepted sockets do not inherit this mode.
+fn stop_blocking(socket: RawFd) -> io::Result<()> {
+    // SAFETY: an open socket, which is not closed.
+    ManuallyDrop::new(unsafe { TcpListener::from_raw_fd(socket) }).set_nonblocking(true)
 }
 
 fn unix_path(socket: RawFd) -> Option<PathBuf> {
