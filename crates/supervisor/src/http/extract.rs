@@ -62,9 +62,10 @@ impl<S: Send + Sync, T: DeserializeOwned + Serialize> FromRequest<S> for Object<
 }
 
 /// Returns a field that was sent as an array, and read as something else. Serde takes an array's items for the fields of a struct.
+/// Bounds may be sent as `[min, max]`, as in 0.2.0.
 fn misplaced_array(sent: &Value, read: &Value) -> Option<String> {
     sent.as_object()?.iter().find_map(|(name, value)| match value {
-        Value::Array(_) if !read[name].is_array() => Some(name.clone()),
+        Value::Array(_) if !read[name].is_array() && read[name].get("min").is_none() => Some(name.clone()),
         _ => misplaced_array(value, &read[name]).map(|inner| format!("{name}.{inner}")),
     })
 }

@@ -59,10 +59,7 @@ fn errors_name_the_field_but_quote_no_value(http: &Http) {
             r#"{"name": "a", "policy": {"cpu": {"min": 2, "max": 1}}}"#,
             "min <= max",
         ),
-        (
-            r#"{"name": "a", "policy": {"cpu": [1, 2]}}"#,
-            "policy.cpu: expected an object",
-        ),
+        (r#"{"name": "a", "policy": {"cpu": [2, 1]}}"#, "min <= max"),
         (r#"{"name": "a", "locale": []}"#, "locale: expected an object"),
         (r#"{"name": "a", "quota_bytes": 500}"#, "invalid quota"),
         (r#"{"name": "a", "shares": 3}"#, "1, 2, 4, 8 or 16"),
