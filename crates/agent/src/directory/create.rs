@@ -202,17 +202,24 @@ async fn check_language(icu: &str, placement: &Placement) -> Result<()> {
             "template1",
         ])
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .spawn()?;
     let query = format!(
-        "SELECT 1 / count(*) FROM pg_collation WHERE collname = '{language}-x-icu' OR '{language}' IN ('', 'root')\n"
+        "SELECT 'known' FROM pg_collation WHERE collname = '{language}-x-icu' OR '{language}' IN ('', 'root') LIMIT 1\n"
     );
     let mut input = server.stdin.take().context("no input")?;
     input.write_all(query.as_bytes()).await?;
     drop(input);
+    let output = server.wait_with_output().await?;
+    let [printed, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     ensure!(
-        server.wait().await?.success(),
+        output.status.success(),
+        "could not check the ICU locale: {}",
+        errors.trim()
+    );
+    ensure!(
+        printed.contains("\"known\""),
         "initdb has failed: ICU does not know the language \"{language}\""
     );
     Ok(())
