@@ -31,7 +31,7 @@ pub struct RegionRoutes {
     pub routes: Routes,
     /// Whether a database without a route may be in another region.
     #[serde(default)]
-    pub has_other_regions: bool,
+    pub knows_other_regions: bool,
 }
 
 /// A certificate and its key, as PEM.

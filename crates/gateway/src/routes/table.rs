@@ -154,7 +154,7 @@ impl Table {
         let route = self.routes.get(&endpoint.name).ok_or_else(|| {
             let message = format!("database \"{}\" does not exist at this gateway", endpoint.name);
             // Only this code makes libpq try the next host of a URI.
-            let code = match self.source.has_other_regions {
+            let code = match self.source.knows_other_regions {
                 true => sqlstate::CANNOT_CONNECT_NOW,
                 false => sqlstate::UNKNOWN_DATABASE,
             };
@@ -233,7 +233,7 @@ mod tests {
         };
         Table::new(api::RegionRoutes {
             routes,
-            has_other_regions: false,
+            knows_other_regions: false,
         })
         .unwrap()
     }

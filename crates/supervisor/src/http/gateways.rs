@@ -35,7 +35,7 @@ async fn list_routes(State(service): State<Service>, uri: Uri) -> Answer<RegionR
         Query::try_from_uri(&uri).map_err(|_| Problem::invalid("invalid query: expected known=VERSION"))?;
     Ok(Json(RegionRoutes {
         routes: service.routes(known).await?,
-        has_other_regions: service.has_other_regions(),
+        knows_other_regions: service.knows_other_regions(),
     }))
 }
 

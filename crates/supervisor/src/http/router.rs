@@ -99,7 +99,7 @@ fn describe_details(description: &mut openapi::OpenApi) {
         ));
         routes
             .properties
-            .insert("has_other_regions".to_owned(), flag.into());
+            .insert("knows_other_regions".to_owned(), flag.into());
     }
 }
 

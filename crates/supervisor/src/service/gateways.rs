@@ -32,8 +32,8 @@ impl Service {
         }
     }
 
-    pub(crate) fn has_other_regions(&self) -> bool {
-        self.parts.volumes.has_other_regions()
+    pub(crate) fn knows_other_regions(&self) -> bool {
+        self.parts.volumes.knows_other_regions()
     }
 
     pub async fn wake(&self, volume: Uuid) -> Result<Woken, Problem> {

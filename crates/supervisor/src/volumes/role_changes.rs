@@ -44,7 +44,7 @@ impl Volumes {
         self.0.regions.lock().extend(regions);
     }
 
-    pub(crate) fn has_other_regions(&self) -> bool {
+    pub(crate) fn knows_other_regions(&self) -> bool {
         !self.0.regions.lock().is_empty()
     }
 
@@ -86,7 +86,7 @@ impl Volumes {
     async fn find_elsewhere(
         &self,
         region: Option<&str>,
-        what: &str,
+        (what, remedy): (&str, &str),
         is_meant: impl Fn(&LocatedVolume) -> bool,
     ) -> Result<(SourceVolume, LocatedVolume), Problem> {
         let nodes = self.region(region)?;
@@ -104,7 +104,7 @@ impl Volumes {
                 only,
             )),
             Err(found) if found.is_empty() => Err(Problem::conflict(format!(
-                "the other region has no {what}: run this in the region that is to follow"
+                "the other region has no {what}: {remedy}"
             ))),
             Err(_) => Err(Problem::conflict(format!("that region has more than one {what}"))),
         }
@@ -117,9 +117,8 @@ impl Volumes {
     ) -> Result<(SourceVolume, PgMajor), Problem> {
         let is_named =
             |located: &LocatedVolume| located.name().is_some_and(|it| it.to_string() == name.as_str());
-        let (source, located) = self
-            .find_elsewhere(region, &format!("database {name}"), is_named)
-            .await?;
+        let missing = (&*format!("database {name}"), "check the name that it has there");
+        let (source, located) = self.find_elsewhere(region, missing, is_named).await?;
         let facts = located.members().find_map(|(_, status)| status.facts);
         let facts =
             facts.ok_or_else(|| Problem::conflict(format!("database {name} has no data there yet")))?;
@@ -137,8 +136,12 @@ impl Volumes {
         let is_related = |it: &LocatedVolume| {
             it.membership.source().is_none() && cluster.is_some() && system_identifier(it) == cluster
         };
+        let missing = (
+            "primary of this database",
+            "run this in the region that is to follow",
+        );
         let (source, _) = self
-            .find_elsewhere(request.region.as_deref(), "primary of this database", is_related)
+            .find_elsewhere(request.region.as_deref(), missing, is_related)
             .await?;
         let (request, found) = (self.rejoin_request(request.undo_promotion), source.clone());
         let check = async move |context: Context<'_>| {
