@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use quorum::segment::CreateRequest;
+use quorum::segment::{ANY_CLUSTER, CreateRequest};
 use quorum::shares::ZONES;
 use types::{AzName, Membership, SegmentId, SegmentMember, Share, ShareCount, VolumeId, VolumeName, Way};
 
@@ -89,7 +89,15 @@ pub async fn create_volume_with_shares(
     shares: ShareCount,
     progress: &dyn Fn(&str),
 ) -> Result<VolumeId, CreateError> {
-    create(config, system_identifier, name, shares, false, progress).await
+    create(
+        config,
+        system_identifier,
+        name,
+        Placement::Emptiest(shares),
+        false,
+        progress,
+    )
+    .await
 }
 
 /// Like [`create_volume`], for a temporary volume that the nodes do not archive.
@@ -116,14 +124,74 @@ pub async fn create_drill_volume_with_shares(
     shares: ShareCount,
     progress: &dyn Fn(&str),
 ) -> Result<VolumeId, CreateError> {
-    create(config, system_identifier, name, shares, true, progress).await
+    create(
+        config,
+        system_identifier,
+        name,
+        Placement::Emptiest(shares),
+        true,
+        progress,
+    )
+    .await
+}
+
+/// Like [`create_volume`], on the nodes of another volume and with their shares, so that the two can share files.
+///
+/// # Errors
+/// See [`CreateError`]. No member of the other volume may be joining or leaving.
+#[doc(hidden)]
+pub async fn create_volume_beside(
+    config: &ClientConfig,
+    other: &Membership,
+    name: Option<&VolumeName>,
+    is_drill: bool,
+) -> Result<VolumeId, CreateError> {
+    let moving = other.all_members().filter(|member| member.way != Way::Stays);
+    let moving =
+        Vec::from_iter(moving.map(|member| format!("{} is joining or leaving the volume", member.node)));
+    if !moving.is_empty() {
+        return Err(CreateError::NotReady(moving));
+    }
+    create(
+        config,
+        ANY_CLUSTER,
+        name,
+        Placement::Beside(other),
+        is_drill,
+        &|_| {},
+    )
+    .await
+}
+
+#[derive(Clone, Copy)]
+enum Placement<'a> {
+    Emptiest(ShareCount),
+    Beside(&'a Membership),
+}
+
+impl Placement<'_> {
+    /// The members' segments are placeholders.
+    fn membership(self, reports: &[NodeReport]) -> Result<Membership, CreateError> {
+        match self {
+            Placement::Emptiest(shares) => {
+                let chosen = place_shares(reports, shares)?;
+                let members = chosen.iter().map(|node| node.member(SegmentId::random()));
+                Ok(first_membership(members.collect(), shares))
+            }
+            Placement::Beside(other) => Ok(Membership {
+                page_members: other.page_members.clone(),
+                share_count: other.share_count,
+                ..Membership::first(other.members.clone())
+            }),
+        }
+    }
 }
 
 async fn create(
     config: &ClientConfig,
     system_identifier: u64,
     name: Option<&VolumeName>,
-    shares: ShareCount,
+    placement: Placement<'_>,
     is_drill: bool,
     progress: &dyn Fn(&str),
 ) -> Result<VolumeId, CreateError> {
@@ -136,19 +204,22 @@ async fn create(
     };
     let name = name.or(former_name.as_ref());
     let mut reports = probe_addresses(config, None, WaitFor::Most).await?;
-    if place_shares(&reports, shares).is_err() {
+    if placement.membership(&reports).is_err() {
         reports = probe_addresses(config, None, WaitFor::All).await?;
     }
     if let Some(other) = name.and_then(|name| VolumeList::of(&reports).named(name).0.pop()) {
         return Err(CreateError::Exists(other.to_string()));
     }
-    let chosen = place_shares(&reports, shares)?;
+    let mut membership = placement.membership(&reports)?;
     let volume = config.volume.unwrap_or_else(VolumeId::random);
-    let names: Vec<&str> = chosen.iter().map(|node| node.status.node.0.as_str()).collect();
+    let names: Vec<&str> = membership
+        .all_members()
+        .map(|member| member.node.0.as_str())
+        .collect();
     progress(&format!("creating volume {volume} on {}", names.join(", ")));
-    let admins = chosen
-        .iter()
-        .map(|node| NodeAdmin::new(node.address, &config.transport));
+    let admins = membership
+        .all_members()
+        .map(|member| NodeAdmin::new(&member.address, &config.transport));
     let admins = admins.collect::<Result<Vec<_>, _>>()?;
     let created = join_all(
         admins
@@ -156,21 +227,22 @@ async fn create(
             .map(|admin| admin.request_segment(volume, name, 0, is_drill)),
     )
     .await;
-    let members = chosen
+    let segments = all_of(&membership, created)?;
+    for (member, segment) in membership.all_members_mut().zip(segments) {
+        member.segment = segment;
+    }
+    let assigned = admins
         .iter()
-        .zip(all_of(&chosen, created)?)
-        .map(|(node, segment)| node.member(segment));
-    let members = Vec::from_iter(members);
-    let membership = first_membership(members.clone(), shares);
-    let assigned = admins.iter().zip(&members).map(|(admin, member)| {
-        admin.assign_segment(CreateRequest {
-            volume,
-            system_identifier,
-            membership: membership.clone(),
-            segment: member.segment,
-        })
-    });
-    all_of(&chosen, join_all(assigned).await)?;
+        .zip(membership.all_members())
+        .map(|(admin, member)| {
+            admin.assign_segment(CreateRequest {
+                volume,
+                system_identifier,
+                membership: membership.clone(),
+                segment: member.segment,
+            })
+        });
+    all_of(&membership, join_all(assigned).await)?;
     Ok(volume)
 }
 
@@ -191,9 +263,7 @@ pub async fn choose_membership(config: &ClientConfig, shares: ShareCount) -> Res
         return Err(CreateError::TooFewAddresses(config.nodes.len()));
     }
     let reports = probe_addresses(config, None, WaitFor::All).await?;
-    let chosen = place_shares(&reports, shares)?;
-    let members = chosen.iter().map(|node| node.member(SegmentId::random()));
-    Ok(first_membership(members.collect(), shares))
+    Placement::Emptiest(shares).membership(&reports)
 }
 
 /// With shares, the members come zone by zone.
@@ -229,12 +299,12 @@ async fn remove_remains(config: &ClientConfig) -> Result<Option<VolumeName>, Cre
 }
 
 /// Returns the answers of the chosen nodes, if all of them have succeeded.
-fn all_of<T>(chosen: &[Candidate<'_>], answers: Vec<Result<T, CallError>>) -> Result<Vec<T>, CreateError> {
-    let problems = chosen.iter().zip(&answers).filter_map(|(node, answer)| {
+fn all_of<T>(chosen: &Membership, answers: Vec<Result<T, CallError>>) -> Result<Vec<T>, CreateError> {
+    let problems = chosen.all_members().zip(&answers).filter_map(|(member, answer)| {
         Some(format!(
             "{} ({}) {}",
-            node.status.node,
-            node.address,
+            member.node,
+            member.address,
             answer.as_ref().err()?
         ))
     });

@@ -12,7 +12,7 @@
 
 use std::time::{Duration, Instant};
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use prost::Message as _;
 use proto::v1;
 use quorum::shares::is_enough_for_new_volume;
@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use types::{BLOCK_SIZE, Base, ClusterFacts, ContentItem, PageKey, SegmentId, SegmentMember, Share};
 
 use crate::channel::NodeClient;
+use crate::import_origin::ImportOrigin;
 use crate::import_pace::Pace;
 use crate::take::start_on_all;
 use crate::{Attachment, CallError, ClientConfig, EmptyVolume, ReadyVolume, join};
@@ -85,8 +86,23 @@ pub async fn import_base(
     source: Source<impl Stream<Item = std::io::Result<ContentItem>>>,
     progress: &dyn Fn(&str),
 ) -> Result<Imported, ImportError> {
+    import_base_from(config, empty, None, source, progress).await
+}
+
+/// Like [`import_base`]. The base also has the forks of the origin, which must have been [coalesced](ImportOrigin::coalesce).
+///
+/// # Errors
+/// See [`import_base`].
+#[doc(hidden)]
+pub async fn import_base_from(
+    config: &ClientConfig,
+    empty: EmptyVolume,
+    origin: Option<&ImportOrigin>,
+    source: Source<impl Stream<Item = std::io::Result<ContentItem>>>,
+    progress: &dyn Fn(&str),
+) -> Result<Imported, ImportError> {
     let Source { base, facts, .. } = source;
-    let mut import = Importer::begin(config, &empty, base, facts).await;
+    let mut import = Importer::begin(config, &empty, origin, base, facts).await;
     let sent = import.send_all(source, progress).await?;
     progress(&format!(
         "sent the cluster's content ({} MB), waiting until it is durable",
@@ -112,6 +128,7 @@ struct Sent {
 struct Importer<'a> {
     config: &'a ClientConfig,
     empty: &'a EmptyVolume,
+    origin: Option<&'a ImportOrigin>,
     uploads: Vec<Upload>,
     replies: JoinSet<(SegmentId, Result<Option<Base>, CallError>)>,
 }
@@ -132,21 +149,24 @@ impl<'a> Importer<'a> {
     async fn begin(
         config: &'a ClientConfig,
         empty: &'a EmptyVolume,
+        origin: Option<&'a ImportOrigin>,
         base: Base,
         facts: ClusterFacts,
     ) -> Importer<'a> {
         let mut import = Importer {
             config,
             empty,
+            origin,
             uploads: Vec::new(),
             replies: JoinSet::new(),
         };
-        for &SegmentMember { segment, share, .. } in empty.membership().all_members() {
+        for member @ &SegmentMember { segment, share, .. } in empty.membership().all_members() {
             let Some(node) = empty.roster.node(segment) else {
                 continue;
             };
-            let upload = match import.ensure_promised(segment, node).await {
-                Ok(()) => import.open(segment, share, node.clone(), base, facts),
+            let promised = import.ensure_promised(segment, node).await;
+            let upload = match promised.and_then(|()| origin.map(|it| it.on(&member.node)).transpose()) {
+                Ok(origin) => import.open(segment, share, node.clone(), origin, base, facts),
                 Err(error) => Upload {
                     segment,
                     share,
@@ -179,6 +199,7 @@ impl<'a> Importer<'a> {
         segment: SegmentId,
         share: Share,
         node: NodeClient,
+        origin: Option<v1::import_chunk::Origin>,
         base: Base,
         facts: ClusterFacts,
     ) -> Upload {
@@ -188,6 +209,7 @@ impl<'a> Importer<'a> {
                 context: Some(self.empty.takeover.context(segment).into()),
                 base: Some(base.into()),
                 facts: Some(facts.into()),
+                origin,
             }),
             ..v1::ImportChunk::default()
         };
@@ -209,16 +231,20 @@ impl<'a> Importer<'a> {
         source: Source<impl Stream<Item = std::io::Result<ContentItem>>>,
         progress: &dyn Fn(&str),
     ) -> Result<Sent, ImportError> {
-        let mut items = std::pin::pin!(source.items);
+        let shared = self.origin.into_iter().flat_map(ImportOrigin::items);
+        let shared = futures::stream::iter(shared.map(|item| Ok((item, vec![Share::WHOLE]))));
+        let content = source.items.map_ok(|item| {
+            let shares = shares_of(&item);
+            (v1::StateItem::from(item), shares)
+        });
+        let mut items = std::pin::pin!(shared.chain(content));
         let mut sent = Sent::default();
         let mut chunk = Vec::new();
         let mut chunk_bytes = 0;
         let began = Instant::now();
         let mut told_at = began;
         while let Some(item) = items.next().await {
-            let item = item?;
-            let shares = shares_of(&item);
-            let item = v1::StateItem::from(item);
+            let (item, shares) = item?;
             chunk_bytes += item.encoded_len();
             sent.items += 1;
             chunk.push((item, shares));

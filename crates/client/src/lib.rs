@@ -43,6 +43,7 @@ mod heal;
 mod health;
 mod hold;
 mod import;
+mod import_origin;
 mod import_pace;
 mod join;
 mod keep_readable;
@@ -84,7 +85,7 @@ pub use config::{ClientConfig, ConfigError, Timeouts, Transport};
 pub use copies::{Copies, is_complete_copy};
 pub use create::{
     CreateError, choose_membership, choose_nodes, create_drill_volume, create_drill_volume_with_shares,
-    create_volume, create_volume_with_shares,
+    create_volume, create_volume_beside, create_volume_with_shares,
 };
 pub use delete::{DeleteError, Deleted, delete_volume, running_writer};
 pub use error::CallError;
@@ -99,7 +100,8 @@ pub use heal::{
 };
 pub use health::{NodeHealth, ServerCredentials};
 pub use hold::HeldReadPoint;
-pub use import::{ImportError, Imported, Source, import_base};
+pub use import::{ImportError, Imported, Source, import_base, import_base_from};
+pub use import_origin::ImportOrigin;
 pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
 pub use log_end::{LogEnd, observe_log_end};

@@ -49,7 +49,10 @@ pub use layout::{
     BLOCKS_PER_FILE, DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, Layout, RelationFileName, SLRU_PAGES_PER_FILE,
     parse_number, parse_relation_file_name,
 };
-pub use read::{RelationName, StoppedCluster, for_each_fork, measure, stopped_cluster, walk};
+pub use read::{
+    RelationName, StoppedCluster, class_catalog, for_each_fork, measure, stopped_cluster, user_file_numbers,
+    walk,
+};
 pub use slots::{SLOTS_DIRECTORY, is_slot_name, read_slot, read_slots, rebuild_mappings, write_slots};
 pub use write::{
     Builder, Built, Files, Keep, OldFiles, Opening, TablespacePlace, available_bytes, clear, empty_wal,

@@ -59,17 +59,20 @@ pub enum Relative {
     Next,
     /// The temporary volume of an export, a drill or an upgrade.
     Work,
+    /// The clone from which an upgrade is rehearsed.
+    Copy,
     Former,
 }
 
 impl Relative {
-    pub const HELPERS: [Relative; 2] = [Relative::Work, Relative::Next];
+    pub const HELPERS: [Relative; 3] = [Relative::Work, Relative::Next, Relative::Copy];
 
     pub fn of(self, record: &Record) -> DatabaseName {
         let (name, volume) = (record.name.as_str(), record.volume.0.as_fields().0);
         let word = match self {
             Relative::Next => "next",
             Relative::Work => "work",
+            Relative::Copy => "copy",
             Relative::Former => "former",
         };
         let derived = format!("{}-{word}-{volume:08x}", &name[..name.len().min(STEM_BYTES)]);

@@ -390,6 +390,22 @@ impl Derived {
         facts: ClusterFacts,
         share: Share,
     ) -> Result<(), DerivedError> {
+        self.begin_import_from(None, base, facts, share)
+    }
+
+    /// Like [`Derived::begin_import_of_share`]. An origin is another volume's state on the same file system, with the LSN at which
+    /// it is persisted. [`Derived::import_shared_forks`] names what the base has from it.
+    ///
+    /// # Errors
+    /// The directory cannot be used, or the origin does not fit.
+    #[doc(hidden)]
+    pub fn begin_import_from(
+        &self,
+        origin: Option<(&Derived, Lsn)>,
+        base: Base,
+        facts: ClusterFacts,
+        share: Share,
+    ) -> Result<(), DerivedError> {
         let base = ImportedBase {
             base,
             facts,
@@ -400,7 +416,7 @@ impl Derived {
         };
         let mut import = self.import.lock();
         *import = None;
-        *import = Some(Import::begin(&self.root, base, &self.settings)?);
+        *import = Some(Import::begin(&self.root, base, origin, &self.settings)?);
         Ok(())
     }
 
@@ -409,6 +425,23 @@ impl Derived {
     /// # Errors
     /// No import of `base` was begun, an item is malformed, or the disk fails. The import is then void.
     pub fn import_items(&self, base: Base, items: Vec<ContentItem>) -> Result<(), DerivedError> {
+        self.add_to_import(base, |import| import.add(items))
+    }
+
+    /// Adds forks of the origin, each with its size, to the import of `base`.
+    ///
+    /// # Errors
+    /// As for [`Derived::import_items`], or the origin has no such fork.
+    #[doc(hidden)]
+    pub fn import_shared_forks(&self, base: Base, forks: &[(RelFork, u32)]) -> Result<(), DerivedError> {
+        self.add_to_import(base, |import| import.share(forks))
+    }
+
+    fn add_to_import(
+        &self,
+        base: Base,
+        add: impl FnOnce(&mut Import) -> Result<(), DerivedError>,
+    ) -> Result<(), DerivedError> {
         let mut import = self.import.lock();
         let begun = import.as_mut().filter(|import| import.base().base == base);
         let begun = begun.ok_or_else(not_begun)?;
@@ -416,7 +449,7 @@ impl Derived {
             true => Err(DerivedError::Import(
                 "the cluster is too large for the node's max_segment_bytes".to_owned(),
             )),
-            false => begun.add(items),
+            false => add(begun),
         };
         if added.is_err() {
             *import = None;

@@ -1,25 +1,31 @@
 //! `Admin`: creates, renames and removes segments, imports a volume's base, and reports the node's health.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use proto::convert::{WireError, uuid_from_wire, uuid_to_wire};
 use proto::v1;
 use proto::v1::admin_server::Admin;
+use proto::v1::state_item::Item;
 use quorum::RequestContext;
 use quorum::segment::CreateRequest;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use types::{Base, ClusterFacts, ContentItem, SegmentId, VolumeId, VolumeName};
+use types::{Base, ClusterFacts, ContentItem, Lsn, RelFork, SegmentId, VolumeId, VolumeName};
 
 use super::health::node_health;
 use super::name_locks::NameLocks;
+use super::read_gate::{Admission, EpochRule};
 use super::segment::blocking;
 use crate::access::{Grant, Right};
 use crate::derived::Derived;
 use crate::node::{ListedSegment, NoAnswer, OpenSegment, Removal, Segments, VolumeLabel};
+
+/// How long `Coalesce` waits for a round, and how often it looks.
+const COALESCE_PATIENCE: Duration = Duration::from_secs(1);
+const COALESCE_POLL: Duration = Duration::from_millis(10);
 
 /// The `Admin` gRPC service.
 pub struct AdminService {
@@ -62,20 +68,26 @@ impl AdminService {
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("the import has no header"))?;
-        let header: Header = chunk
-            .header
-            .take()
-            .ok_or(WireError::Missing("the header"))?
-            .try_into()?;
-        let Header { context, base, facts } = header;
+        let mut header = chunk.header.take().ok_or(WireError::Missing("the header"))?;
+        let origin = header.origin.take();
+        let Header { context, base, facts } = header.try_into()?;
         grant.may(Right::Write, context.volume)?;
+        let origin = match origin {
+            Some(origin) => {
+                let grant = grant.with_token(origin.token.as_deref());
+                let admission = Admission::new(&self.segments, grant, origin.context, EpochRule::Started);
+                Some((admission.await?.open, Lsn(origin.lsn)))
+            }
+            None => None,
+        };
         let open = &self.segments.find(&context).await?;
         if !blocking(&open.segment, move |segment| segment.begin_import(&context, base)).await?? {
             return Ok(base);
         }
         let share = open.segment.share();
         derive(open, move |derived| {
-            derived.begin_import_of_share(base, facts, share)
+            let origin = origin.as_ref().map(|(origin, lsn)| (&*origin.derived, *lsn));
+            derived.begin_import_from(origin, base, facts, share)
         })
         .await?;
         let mut items: u64 = 0;
@@ -102,6 +114,18 @@ impl AdminService {
         .await??;
         Ok(base)
     }
+
+    async fn coalesce_through(&self, grant: Grant, request: v1::CoalesceRequest) -> Result<Lsn, NoAnswer> {
+        let admission = Admission::new(&self.segments, grant, request.context, EpochRule::Started).await?;
+        let (derived, lsn) = (&admission.open.derived, Lsn(request.lsn));
+        admission.wait_readable(lsn).await?;
+        derived.request_coalescing();
+        let began = Instant::now();
+        while derived.applied_lsn() < lsn && began.elapsed() < COALESCE_PATIENCE {
+            tokio::time::sleep(COALESCE_POLL).await;
+        }
+        Ok(derived.applied_lsn())
+    }
 }
 
 async fn take_items(
@@ -114,12 +138,24 @@ async fn take_items(
         segment.renew_lease_by_import(&context)
     })
     .await??;
-    let items: Result<Vec<_>, WireError> = items.into_iter().map(ContentItem::try_from).collect();
-    let items = items?;
     if items.is_empty() {
         return Ok(());
     }
-    derive(open, move |derived| derived.import_items(base, items)).await
+    let (mut content, mut shared) = (Vec::new(), Vec::new());
+    for item in items {
+        match item.item {
+            Some(Item::SharedFork(size)) => {
+                let fork = size.fork.ok_or(WireError::Missing("an item's fork"))?;
+                shared.push((RelFork::try_from(fork)?, size.blocks));
+            }
+            _ => content.push(ContentItem::try_from(item)?),
+        }
+    }
+    derive(open, move |derived| {
+        derived.import_shared_forks(base, &shared)?;
+        derived.import_items(base, content)
+    })
+    .await
 }
 
 /// Runs `work` on the derived state, on a thread that may block.
@@ -294,6 +330,18 @@ impl Admin for AdminService {
         let renaming = request.renaming.ok_or(WireError::Missing("the renaming"))?;
         grant.may(Right::Write, volume)?;
         reply(self.segments.rename(volume, segment, renaming.try_into()?).await)
+    }
+
+    async fn coalesce(
+        &self,
+        request: Request<v1::CoalesceRequest>,
+    ) -> Result<Response<v1::CoalesceReply>, Status> {
+        let (grant, mut reply) = (Grant::of(&request)?, v1::CoalesceReply::default());
+        match self.coalesce_through(grant, request.into_inner()).await {
+            Ok(applied) => reply.applied_lsn = applied.0,
+            Err(error) => reply.refused = Some(error.into_refusal()?),
+        }
+        Ok(Response::new(reply))
     }
 
     async fn import_base(

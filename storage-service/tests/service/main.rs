@@ -12,6 +12,7 @@ mod derived_chains;
 mod derived_copies;
 mod derived_damage;
 mod derived_image;
+mod derived_origins;
 mod derived_parallel;
 mod derived_read_points;
 mod derived_reads;

@@ -200,6 +200,7 @@ impl Site {
                 context: Some(self.context(volume).into()),
                 base: Some(base().into()),
                 facts: Some(facts().into()),
+                origin: None,
             }),
             items: Vec::new(),
             end: None,
@@ -325,6 +326,10 @@ impl Site {
             context: context.clone(),
             lsn: 0,
         };
+        let coalesce = v1::CoalesceRequest {
+            context: context.clone(),
+            lsn: 0,
+        };
         let image = v1::GetComputeImageRequest {
             context: context.clone(),
             ..v1::GetComputeImageRequest::default()
@@ -358,6 +363,7 @@ impl Site {
             ("unchanged", code(calls.pages().get_unchanged(unchanged).await)),
             ("size", code(calls.pages().get_relation_size(size).await)),
             ("hold", first(calls.pages().hold_read_point(hold).await).await),
+            ("coalesce", code(calls.admin().coalesce(coalesce).await)),
             ("image", first(calls.state().get_compute_image(image).await).await),
             ("replica", code(calls.succession().announce(replica).await)),
             ("outlook", code(calls.succession().get_outlook(outlook).await)),
@@ -533,6 +539,14 @@ async fn a_token_is_good_for_its_volume_and_its_role_only() {
     let mut denied = site.writes(&reader, ours).await;
     denied.extend(site.writes(&stranger, ours).await);
     denied.extend(site.reads(&stranger, ours).await);
+    let mut theft = site.import_header(other);
+    theft.header.as_mut().unwrap().origin = Some(v1::import_chunk::Origin {
+        context: Some(site.context(ours).into()),
+        lsn: BASE.0,
+        token: Some(token(&site.pki(), "own", other, Role::Compute, HOUR)),
+    });
+    let import = stranger.admin().import_base(tokio_stream::iter([theft])).await;
+    denied.push(("origin", code(import)));
     for (what, answer) in &denied {
         assert_eq!(*answer, Some(Code::PermissionDenied), "{what}");
     }

@@ -80,7 +80,6 @@ pub struct Upgrade {
     /// Those of the old and the new volume.
     pub tokens: Option<[String; 2]>,
     pub old_bin_directory: PathBuf,
-    pub is_rehearsal: bool,
 }
 
 impl Job {

@@ -89,7 +89,7 @@ async fn perform(work: Work, upgrade: Upgrade) -> Result<()> {
         }),
     };
     // The same data would fail again.
-    plan.fill(upgrade.is_rehearsal)
+    plan.fill()
         .await
         .map(drop)
         .map_err(|error| Problem::conflict(error).into())

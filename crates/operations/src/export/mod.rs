@@ -14,6 +14,7 @@
 //! The export does not take the volume, so its writer continues. Transactions in progress at the LSN are aborted, as
 //! after a crash.
 
+pub(crate) mod placeholders;
 mod read_point;
 mod standby;
 
@@ -161,6 +162,24 @@ pub async fn export_volume(
     request: &ExportRequest,
     progress: &dyn Fn(ExportProgress),
 ) -> Result<Exported, ExportError> {
+    Ok(export(config, request, Extent::Whole, progress).await?.0)
+}
+
+/// The relations whose pages an export has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    Whole,
+    /// The users' larger relations get [`placeholders`].
+    Catalogs,
+}
+
+/// Also returns the forks that have a placeholder, each with its number of blocks.
+pub(crate) async fn export(
+    config: &ClientConfig,
+    request: &ExportRequest,
+    extent: Extent,
+    progress: &dyn Fn(ExportProgress),
+) -> Result<(Exported, Vec<(RelFork, u32)>), ExportError> {
     let (attachment, held) = read_point::hold(config, request).await?;
     let lsn = attachment.vdl;
     let place = tablespace_place(request)?;
@@ -170,7 +189,20 @@ pub async fn export_volume(
     let (built, last_record_lsn) = build(&layout, &attachment, &place, &config.transport).await?;
     // The log comes before the pages, which take a long time: the nodes keep the pages at the read point, but trim their
     // log.
-    let copying = copy_pages(&layout, &attachment, &built, &config.transport, progress);
+    let copy = async |forks: &[(RelFork, u32)]| {
+        copy_pages(&layout, &attachment, forks, &config.transport, progress).await
+    };
+    let mut left_out = Vec::new();
+    let copying = async {
+        if extent == Extent::Catalogs {
+            let classes = placeholders::class_catalogs(&layout, &built.paged_forks);
+            copy(&classes).await?;
+            let copied;
+            (left_out, copied) = placeholders::place(&layout, &classes, &built.paged_forks)?;
+            return copy(&copied).await;
+        }
+        copy(&built.paged_forks).await
+    };
     let (control, (bytes, missing)) = match &request.standby {
         None => {
             let opening = Opening::behind(&built.control_file, &attachment.facts, lsn, last_record_lsn)?;
@@ -198,7 +230,7 @@ pub async fn export_volume(
     }
     directory.finish(&attachment.facts, &control, &request.auth, request.owner)?;
     tablespaces.finish();
-    Ok(Exported {
+    let exported = Exported {
         volume: attachment.volume,
         system_identifier: attachment.facts.system_identifier,
         lsn,
@@ -207,7 +239,8 @@ pub async fn export_volume(
         prepared_transactions: built.prepared_transactions,
         bytes,
         incomplete,
-    })
+    };
+    Ok((exported, left_out))
 }
 
 fn tablespace_place(request: &ExportRequest) -> Result<TablespacePlace, ExportError> {
@@ -329,21 +362,16 @@ fn name_missing(layout: &Layout, missing: Vec<MissingPage>) -> Vec<IncompleteRel
 async fn copy_pages(
     layout: &Layout,
     attachment: &Attachment,
-    built: &Built,
+    forks: &[(RelFork, u32)],
     transport: &Transport,
     progress: &dyn Fn(ExportProgress),
 ) -> Result<(u64, Vec<MissingPage>), ExportError> {
     let reader = PageReader::new(attachment.clone(), transport)?;
     let layout = Arc::new(layout.clone());
-    let total_bytes = built
-        .paged_forks
-        .iter()
-        .flat_map(BlockRun::of)
-        .map(|run| run.bytes())
-        .sum();
+    let total_bytes = forks.iter().flat_map(BlockRun::of).map(|run| run.bytes()).sum();
     let mut bytes = 0;
     let mut missing = Vec::new();
-    let mut copies = futures::stream::iter(built.paged_forks.iter().flat_map(BlockRun::of))
+    let mut copies = futures::stream::iter(forks.iter().flat_map(BlockRun::of))
         .map(|run| copy_run(&reader, attachment.vdl, Arc::clone(&layout), run))
         .buffer_unordered(REQUESTS_IN_FLIGHT);
     while let Some((run, pages)) = copies.try_next().await? {

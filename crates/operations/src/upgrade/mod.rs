@@ -1,14 +1,16 @@
-//! A major upgrade: a volume is copied to a new one by way of `pg_upgrade`.
+//! A major upgrade: a new volume is made from an old one by way of `pg_upgrade`.
 //!
 //! ```text
-//!   old volume ── export ──► PGDATA.upgrade/old ── pg_upgrade --link ──► PGDATA ── first start ──► new volume
+//!   old volume ── export ──► PGDATA.upgrade/old ── pg_upgrade --link ──► PGDATA ── import ──► new volume
+//!        └──────────────── the users' larger relations, if the two share files ─────────────────┘
 //! ```
 //!
-//! The old volume is only read. A rehearsal takes the same steps while the old server runs, and discards the result.
+//! The old volume is only read.
 
 mod attribute_versions;
 mod old_volume;
 mod programs;
+mod shared_import;
 mod workspace;
 
 use std::cell::Cell;
@@ -20,22 +22,23 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{
-    ClientConfig, VolumeValues, create_drill_volume_with_shares, create_volume_with_shares, delete_volume,
-    locate_volume, observe_volume, set_quota,
+    ClientConfig, ImportOrigin, VolumeValues, control_file, create_drill_volume_with_shares,
+    create_volume_with_shares, delete_volume, locate_volume, observe_volume, set_quota,
 };
 use pgdata::configuration::Configuration;
 use pgdata::{AuthMethod, Inheritance, NewDirectory};
 use quorum::segment::ANY_CLUSTER;
 use quorum::values::{SavedValue, ValueName, ValueVersion};
 use token::TokenFile;
-use types::{COPY_IDENTIFIERS, Lsn, VolumeName};
+use types::{COPY_IDENTIFIERS, Lsn, PgMajor, RelFork, VolumeName};
 
 use self::old_volume::final_lsn;
 pub use self::programs::Programs;
 use self::workspace::Workspace;
-use crate::export::{ExportRequest, export_volume};
+use crate::export::{self, ExportRequest, Extent};
 
 const ALLOW_WORKERS: &str = "pg_quorum.allow_workers";
+const WRITTEN_MEANWHILE: &str = "a server has written to the old volume during the upgrade";
 
 /// The plan of an upgrade.
 pub struct Upgrade {
@@ -76,7 +79,7 @@ impl Upgrade {
     pub async fn rehearse(&self) -> Result<Effort> {
         (self.progress)("rehearsing the upgrade");
         let workspace = self.begin(true).await?;
-        let outcome = self.copy(&workspace, None).await;
+        let outcome = self.copy(&workspace, None, Extent::Whole).await;
         self.delete_new_volume().await;
         outcome.context("the rehearsal failed; nothing was stopped or changed")
     }
@@ -84,7 +87,7 @@ impl Upgrade {
     /// Runs the command that stops the servers, if any, and upgrades. A failure leaves no new volume and no files.
     pub async fn perform(&self, stop_command: Option<&str>) -> Result<Effort> {
         let workspace = self.begin(false).await?;
-        let outcome = self.stop_and_copy(&workspace, stop_command).await;
+        let outcome = self.stop_and_copy(&workspace, stop_command, Extent::Whole).await;
         match outcome {
             Ok(_) => workspace.keep_results(),
             Err(_) => self.delete_new_volume().await,
@@ -92,14 +95,11 @@ impl Upgrade {
         outcome.context("the upgrade failed; the old volume is intact, and its server can be started again")
     }
 
-    /// Upgrades into an empty volume that the caller has created, and keeps no files. Unless this is a rehearsal, the old volume
-    /// must be at rest.
-    pub async fn fill(&self, is_rehearsal: bool) -> Result<Effort> {
+    /// Upgrades into an empty volume that the caller has created beside the old one, which must be at rest. Only the catalogs are
+    /// copied, and no files are kept.
+    pub async fn fill(&self) -> Result<Effort> {
         let workspace = Workspace::claim(&self.directory.pgdata, None)?;
-        match is_rehearsal {
-            true => self.copy(&workspace, None).await,
-            false => self.stop_and_copy(&workspace, None).await,
-        }
+        self.stop_and_copy(&workspace, None, Extent::Catalogs).await
     }
 
     fn new_config(&self) -> ClientConfig {
@@ -134,7 +134,12 @@ impl Upgrade {
         ));
     }
 
-    async fn stop_and_copy(&self, workspace: &Workspace, stop_command: Option<&str>) -> Result<Effort> {
+    async fn stop_and_copy(
+        &self,
+        workspace: &Workspace,
+        stop_command: Option<&str>,
+        extent: Extent,
+    ) -> Result<Effort> {
         if let Some(command) = stop_command {
             (self.progress)("stopping the server");
             let status = Command::new("sh")
@@ -144,31 +149,25 @@ impl Upgrade {
             ensure!(status.success(), "--stop-command failed ({status})");
         }
         let end = final_lsn(&self.old).await?;
-        let effort = self.copy(workspace, Some(end)).await?;
-        ensure!(
-            final_lsn(&self.old).await? == end,
-            "a server has written to the old volume during the upgrade"
-        );
+        let effort = self.copy(workspace, Some(end), extent).await?;
+        ensure!(final_lsn(&self.old).await? == end, WRITTEN_MEANWHILE);
         Ok(effort)
     }
 
-    async fn copy(&self, workspace: &Workspace, lsn: Option<Lsn>) -> Result<Effort> {
+    async fn copy(&self, workspace: &Workspace, lsn: Option<Lsn>, extent: Extent) -> Result<Effort> {
         let step = |name: &str| {
             (self.progress)(name);
             Instant::now()
         };
         let exporting = step("exporting the old volume");
-        let bytes = self.export(&workspace.old_cluster(), lsn).await?;
+        let (bytes, left_out) = self.export(&workspace.old_cluster(), lsn, extent).await?;
         let upgrading = step("running pg_upgrade");
         let superuser = self.pg_upgrade(workspace)?;
-        step("collecting statistics");
-        if let Err(error) = self.new_programs.analyze(workspace, &superuser) {
-            (self.progress)(&format!(
-                "the statistics are incomplete; run vacuumdb --all --analyze-only: {error:#}"
-            ));
-        }
         let importing = step("importing the new volume");
-        self.import(workspace)?;
+        if let (Some(lsn), Extent::Catalogs) = (lsn, extent) {
+            self.import_catalogs(lsn, left_out).await?;
+        }
+        self.first_start(workspace, &superuser)?;
         self.save_configuration()
             .await
             .context("could not save the settings in the new volume")?;
@@ -204,21 +203,22 @@ impl Upgrade {
             .await?)
     }
 
-    /// Returns the size of the export.
-    async fn export(&self, pgdata: &Path, lsn: Option<Lsn>) -> Result<u64> {
+    /// Returns the size of the export, and the forks that it has left out.
+    async fn export(
+        &self,
+        pgdata: &Path,
+        lsn: Option<Lsn>,
+        extent: Extent,
+    ) -> Result<(u64, Vec<(RelFork, u32)>)> {
         let request = ExportRequest {
             pgdata: pgdata.to_owned(),
             lsn,
             tablespaces: self.tablespaces.clone(),
-            // Only the caller can reach the socket.
-            auth: AuthMethod {
-                local: "trust".to_owned(),
-                host: "reject".to_owned(),
-            },
+            auth: local_trust(),
             standby: None,
             owner: None,
         };
-        let exported = export_volume(&self.old, &request, &|_| {}).await?;
+        let (exported, left_out) = export::export(&self.old, &request, extent, &|_| {}).await?;
         if let Some(relation) = exported.incomplete.first() {
             bail!(
                 "no storage node can build all pages of {}: {}",
@@ -230,7 +230,7 @@ impl Upgrade {
             self.tablespaces.is_some() || pgdata::read_directory(&pgdata.join("pg_tblspc"))?.is_empty(),
             "the volume has tablespaces: name their new location with --tablespaces"
         );
-        Ok(exported.bytes)
+        Ok((exported.bytes, left_out))
     }
 
     /// Returns the bootstrap superuser.
@@ -248,6 +248,10 @@ impl Upgrade {
             "max_worker_processes = 0\nmax_logical_replication_workers = 0\n",
         )?;
         add_settings(&old, &preload_setting(&self.preload))?;
+        // A login trigger may use a table that has only a placeholder.
+        if self.old_programs.major >= PgMajor::V17 {
+            add_settings(&old, "event_triggers = off\n")?;
+        }
         fs::copy(old.join("postgresql.conf"), new.join("postgresql.conf"))?;
         self.new_programs
             .pg_upgrade(&self.old_programs, workspace, &superuser)?;
@@ -255,13 +259,44 @@ impl Upgrade {
         Ok(superuser)
     }
 
-    fn import(&self, workspace: &Workspace) -> Result<()> {
-        self.directory.write_configuration()?;
+    /// Imports the upgraded cluster with its placeholders, and replaces it with a compute's directory for the new volume.
+    async fn import_catalogs(&self, end: Lsn, forks: Vec<(RelFork, u32)>) -> Result<()> {
+        let origin = ImportOrigin {
+            volume: observe_volume(&self.old).await?,
+            transport: self.old.transport.clone(),
+            forks,
+        };
+        ensure!(origin.volume.vdl == end, WRITTEN_MEANWHILE);
+        let (pgdata, config) = (&self.directory.pgdata, self.new_config());
+        shared_import::import(pgdata, &config, origin).await?;
+        pgdata::remove_tree(pgdata)?;
+        let directory = NewDirectory {
+            volume: control_file(&config).await?,
+            force: true,
+            ..self.directory.clone()
+        };
+        Ok(directory.create(None).map(drop)?)
+    }
+
+    /// Runs the new server, which imports its directory if that is still a cluster, and collects statistics.
+    fn first_start(&self, workspace: &Workspace, superuser: &str) -> Result<()> {
+        let local = NewDirectory {
+            auth: local_trust(),
+            ..self.directory.clone()
+        };
+        local.write_configuration()?;
         add_settings(&self.directory.pgdata, "pg_quorum.volume_settings = off\n")?;
-        self.new_programs.start_and_stop(workspace)?;
-        match &self.inheritance {
-            Some(inheritance) => inheritance.write(&self.directory)?,
-            None => self.directory.write_configuration()?,
+        self.new_programs.with_server(workspace, || {
+            (self.progress)("collecting statistics");
+            if let Err(error) = self.new_programs.analyze(workspace, superuser) {
+                (self.progress)(&format!(
+                    "the statistics are incomplete; run vacuumdb --all --analyze-only: {error:#}"
+                ));
+            }
+        })?;
+        self.directory.write_configuration()?;
+        if let Some(inheritance) = &self.inheritance {
+            inheritance.write(&self.directory)?;
         }
         if self.preload.is_empty() {
             return Ok(());
@@ -290,6 +325,14 @@ impl Drop for Upgrade {
         {
             drop(fs::remove_file(token));
         }
+    }
+}
+
+/// Only the caller can reach the socket.
+fn local_trust() -> AuthMethod {
+    AuthMethod {
+        local: "trust".to_owned(),
+        host: "reject".to_owned(),
     }
 }
 

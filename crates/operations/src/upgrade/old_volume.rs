@@ -11,7 +11,15 @@ use types::Lsn;
 /// A writer that crashed may have acknowledged commits above the VDL that the segments know. Every read quorum then has a
 /// segment whose log is longer than that VDL.
 pub async fn final_lsn(config: &ClientConfig) -> Result<Lsn> {
-    if let Some(writer) = running_writer(config).await? {
+    // A slow member may have missed the end of a lease, and waiting for that would add to the downtime.
+    let volume = locate_volume(config).await?;
+    let has_no_lease = |segment| {
+        let mut members = volume.members();
+        members.any(|(_, status)| status.segment == segment && status.lease_remaining.is_zero())
+    };
+    if !QuorumSet::of(&volume.membership).is_write_quorum(has_no_lease)
+        && let Some(writer) = running_writer(config).await?
+    {
         bail!(
             "the old volume is in use by {writer}: stop its replicas, which would take over, and then its writer"
         );

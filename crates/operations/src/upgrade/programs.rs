@@ -147,7 +147,7 @@ impl Programs {
         })
     }
 
-    /// Collects the planner's statistics in the new cluster, which `pg_upgrade` leaves out in whole or in part.
+    /// Collects the planner's statistics on the new server, which `pg_upgrade` leaves out in whole or in part.
     pub fn analyze(&self, workspace: &Workspace, superuser: &str) -> Result<()> {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from);
         let mut vacuumdb = self.command("vacuumdb");
@@ -166,14 +166,13 @@ impl Programs {
                 "PGOPTIONS",
                 "-c statement_timeout=0 -c default_transaction_read_only=off -c role=none",
             );
-        self.pg_ctl(workspace, "start")?;
-        let outcome = output(&mut vacuumdb);
-        self.pg_ctl(workspace, "stop").and(outcome).map(drop)
+        output(&mut vacuumdb).map(drop)
     }
 
-    /// Runs the new server for its import.
-    pub fn start_and_stop(&self, workspace: &Workspace) -> Result<()> {
+    /// Runs the new server for the duration of `work`.
+    pub fn with_server(&self, workspace: &Workspace, work: impl FnOnce()) -> Result<()> {
         self.pg_ctl(workspace, "start")?;
+        work();
         self.pg_ctl(workspace, "stop")
     }
 

@@ -3,6 +3,7 @@
 //! The names are for display only. Rows are used as they are on the pages, the newest last, whether or not a
 //! transaction sees them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -14,6 +15,10 @@ use crate::layout::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, Layout};
 const PG_CLASS: u32 = 1259;
 const PG_DATABASE: u32 = 1262;
 const PG_NAMESPACE: u32 = 2615;
+/// `pg_largeobject` and its index, the only catalogs whose files `pg_upgrade` takes over (`get_rel_infos_query`, info.c, 18.6).
+const LARGE_OBJECTS: [u32; 2] = [2613, 2683];
+/// `FirstNormalObjectId`.
+const FIRST_USER_OID: u32 = 16384;
 /// The OID of `template1`, which also has the names of relations that all databases share.
 const TEMPLATE1: u32 = 1;
 /// `NAMEDATALEN`.
@@ -74,6 +79,39 @@ impl RelationName {
             is_index: matches!(class.kind, b'i' | b'I'),
         })
     }
+}
+
+/// Returns the file of a database's `pg_class`, if it is in this tablespace.
+#[doc(hidden)]
+pub fn class_catalog(
+    layout: &Layout,
+    database @ DatabaseKey { spc, db }: DatabaseKey,
+) -> Option<RelFileNode> {
+    let rel = RelationMap::read(&layout.database(database)).filenode(PG_CLASS)?;
+    Some(RelFileNode { spc, db, rel })
+}
+
+/// Returns the file numbers that only users' relations and large objects have in a [`class_catalog`].
+#[doc(hidden)]
+pub fn user_file_numbers(
+    layout: &Layout,
+    catalog @ RelFileNode { spc, db, .. }: RelFileNode,
+) -> BTreeSet<u32> {
+    let mapped = RelationMap::read(&layout.database(DatabaseKey { spc, db })).entries;
+    let (mut users, mut catalogs) = (
+        BTreeSet::new(),
+        BTreeSet::from_iter(mapped.iter().map(|entry| entry.1)),
+    );
+    for class in rows(layout, catalog)
+        .iter()
+        .filter_map(|row| Class::read(layout, row))
+    {
+        match class.oid >= FIRST_USER_OID || LARGE_OBJECTS.contains(&class.oid) {
+            true => users.insert(class.filenode),
+            false => catalogs.insert(class.filenode),
+        };
+    }
+    &users - &catalogs
 }
 
 fn database_name(layout: &Layout, db: u32) -> Option<String> {

@@ -1,14 +1,14 @@
 //! Major upgrades. An empty helper of the new version lends its programs, disk and limits to the job that fills the new volume.
 //!
 //! ```text
-//! rehearse while the database serves ─▶ stop and fence it ─▶ export, pg_upgrade, analyze, import ─▶ switch
+//! rehearse with a clone ─▶ stop and fence the database ─▶ export its catalogs, pg_upgrade, import, analyze ─▶ switch
 //! ```
 
 use std::sync::Arc;
 
 use agent::jobs::messages::{self, Job};
 use api::{Action, OperationState, Problem, Upgrade};
-use types::PgMajor;
+use types::{PgMajor, VolumeId};
 
 use super::Service;
 use super::create::DEFAULT_SUPERUSER;
@@ -64,7 +64,7 @@ impl Service {
             .plan_replacement(record, content, &data, upgrade.keep_ms)
             .await?;
         planned.effects[1] =
-            "It is unavailable while all of its data is copied, after a rehearsal.".to_owned();
+            "It is unavailable while its catalogs are converted, after a rehearsal.".to_owned();
         planned
             .effects
             .extend(rehearsal.into_iter().flat_map(|rehearsal| rehearsal.notes));
@@ -99,7 +99,14 @@ impl Service {
         self.set_helper(&worker, Helper::Working).await?;
         worker.await_writer().await?;
         if step == UpgradeStep::Rehearsing {
-            let (_, seconds) = self.fill(attempt, &worker, to, true).await?;
+            let source = Source::ScratchClone(old.volume);
+            let record = helper_record(old, Relative::Copy, &source);
+            let _turn = self.turn(&record.name).await;
+            let copy = self
+                .helper(record, helper_lifecycle(), source, None)
+                .await?
+                .volume;
+            let (_, seconds) = self.fill(attempt, &worker, to, copy).await?;
             let note = format!(
                 "By the rehearsal, the upgrade makes the database unavailable for about {:.0} s.",
                 seconds.ceil()
@@ -108,10 +115,12 @@ impl Service {
             if matches!(&pending.operation.action, Action::Upgrade(it) if it.only_rehearse) {
                 return Ok(None);
             }
-            self.discard_helper(&Relative::Next.of(old)).await?;
+            for relative in [Relative::Next, Relative::Copy] {
+                self.discard_helper(&relative.of(old)).await?;
+            }
         }
         self.stop_for_upgrade(attempt, to).await?;
-        Ok(Some(self.fill(attempt, &worker, to, false).await?.0))
+        Ok(Some(self.fill(attempt, &worker, to, old.volume).await?.0))
     }
 
     async fn stop_for_upgrade(
@@ -140,30 +149,24 @@ impl Service {
         }
     }
 
-    /// Returns the new volume, and the seconds that it has taken.
+    /// Upgrades the database's volume, or for a rehearsal another one. Returns the new volume, and the seconds that it has taken.
     async fn fill(
         &self,
         attempt: &Attempt<'_>,
         worker: &Database,
         to: PgMajor,
-        is_rehearsal: bool,
+        from: VolumeId,
     ) -> Result<(Arc<Database>, f64), Problem> {
-        let (old, source) = (
-            &attempt.record,
-            if is_rehearsal {
-                Source::Scratch
-            } else {
-                Source::Empty
-            },
-        );
+        let old = &attempt.record;
+        let source = match from == old.volume {
+            true => Source::Beside(from),
+            false => Source::ScratchBeside(from),
+        };
         let record = Record {
             postgres: to,
             ..helper_record(old, Relative::Next, &source)
         };
-        let shares = self.parts.volumes.share_count(old.volume).await?;
-        let next = self
-            .helper(record, helper_lifecycle(), source, Some(shares))
-            .await?;
+        let next = self.helper(record, helper_lifecycle(), source, None).await?;
         let token = |volume| {
             self.parts
                 .keys
@@ -172,18 +175,18 @@ impl Service {
                 .map_err(Problem::unavailable)
         };
         let job = Job::Upgrade(messages::Upgrade {
-            old: old.volume,
+            old: from,
             new: next.volume,
-            tokens: token(old.volume)?.zip(token(next.volume)?).map(Into::into),
+            tokens: token(from)?.zip(token(next.volume)?).map(Into::into),
             old_bin_directory: self.parts.driver.bin_directory(old.postgres),
-            is_rehearsal,
         });
         match self.run_job(attempt, worker, job).await {
             Ok(state) => Ok((next, state.seconds)),
             // The job's programs may still run, and the volume may have a part of the data.
             Err(problem) => {
-                self.discard_helper(&Relative::Work.of(old)).await?;
-                self.discard_helper(&Relative::Next.of(old)).await?;
+                for relative in Relative::HELPERS {
+                    self.discard_helper(&relative.of(old)).await?;
+                }
                 Err(problem)
             }
         }

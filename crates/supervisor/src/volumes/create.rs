@@ -9,13 +9,14 @@
 use api::{DatabaseName, Locale, Problem};
 use client::{
     Copies, LocatedVolume, NewClone, NodeReport, clone_volume, clone_volume_without_archive,
-    create_drill_volume_with_shares, create_volume_with_shares, with_name_lock,
+    create_drill_volume_with_shares, create_volume_beside, create_volume_with_shares, locate_volume,
+    with_name_lock,
 };
 use quorum::segment::ANY_CLUSTER;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
-use types::{ShareCount, SourceVolume, VolumeId, VolumeName};
+use types::{Membership, ShareCount, SourceVolume, VolumeId, VolumeName};
 
 use super::Volumes;
 use super::handle::OTHER_KEYS_REMEDY;
@@ -36,8 +37,11 @@ pub(crate) enum Source {
     Past(VolumeId, String),
     Archived(VolumeId, Option<String>),
     Follower(SourceVolume),
-    /// The following three get no archive. This one is empty.
+    /// Empty, on the nodes of this volume.
+    Beside(VolumeId),
+    /// The following four get no archive. This one is empty.
     Scratch,
+    ScratchBeside(VolumeId),
     ScratchClone(VolumeId),
     /// The end of a volume's archive.
     Drill(VolumeId),
@@ -46,7 +50,7 @@ pub(crate) enum Source {
 impl Source {
     pub fn original(&self) -> Option<VolumeId> {
         match self {
-            Source::Empty | Source::Scratch => None,
+            Source::Empty | Source::Beside(_) | Source::Scratch | Source::ScratchBeside(_) => None,
             Source::Present(volume)
             | Source::Past(volume, _)
             | Source::Archived(volume, _)
@@ -268,11 +272,29 @@ impl Volumes {
         let config = self.config(Some(intent.volume))?;
         let (volume, is_archived) = (
             intent.volume,
-            matches!(intent.source, Source::Empty | Source::Present(_)),
+            matches!(
+                intent.source,
+                Source::Empty | Source::Beside(_) | Source::Present(_)
+            ),
         );
         let made = match &intent.source {
             Source::Empty | Source::Scratch => {
-                with_name_lock(&config, name, self.make_empty(volume, name, shares, is_archived)).await
+                with_name_lock(
+                    &config,
+                    name,
+                    self.make_empty(volume, name, shares, None, is_archived),
+                )
+                .await
+            }
+            Source::Beside(other) | Source::ScratchBeside(other) => {
+                let other = locate_volume(&self.config(Some(*other))?).await;
+                let beside = Some(other.map_err(Problem::unavailable)?.membership);
+                with_name_lock(
+                    &config,
+                    name,
+                    self.make_empty(volume, name, shares, beside, is_archived),
+                )
+                .await
             }
             Source::Present(original) | Source::ScratchClone(original) => {
                 with_name_lock(
@@ -300,12 +322,16 @@ impl Volumes {
         volume: VolumeId,
         name: &VolumeName,
         shares: ShareCount,
+        beside: Option<Membership>,
         is_archived: bool,
     ) -> Result<(), Problem> {
         let (config, name) = (self.config(Some(volume))?, name.clone());
         // The future is not `Send`.
         let create = move || {
             let (runtime, name) = (Handle::current(), Some(&name));
+            if let Some(other) = beside {
+                return runtime.block_on(create_volume_beside(&config, &other, name, !is_archived));
+            }
             match is_archived {
                 true => runtime.block_on(create_volume_with_shares(
                     &config,

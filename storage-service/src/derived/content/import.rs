@@ -1,5 +1,5 @@
-//! Imports a base into a fresh store. The store can be filled in any order, and counts only once it is complete and
-//! synced.
+//! Imports a base into a fresh store, or into the files of an [`Origin`]. The store can be filled in any order, and counts only
+//! once it is complete and synced.
 //!
 //! ```text
 //! derived/store-<import>   one directory per import
@@ -13,10 +13,12 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use types::{BLOCK_SIZE, ContentItem, Lsn, PageKey};
+use types::{BLOCK_SIZE, ContentItem, Lsn, PageKey, RelFork};
 use wal::ControlFile;
 
 use super::base::ImportedBase;
+use super::origin::Origin;
+use crate::derived::Derived;
 use crate::derived::error::DerivedError;
 use crate::derived::pages::stored_page::StoredPage;
 use crate::derived::settings::DerivedSettings;
@@ -40,6 +42,7 @@ pub struct Import {
     name: String,
     store: Box<dyn PageStore>,
     base: ImportedBase,
+    origin: Option<Origin>,
     control: Option<ControlFile>,
     batch: StoreBatch,
 }
@@ -111,10 +114,11 @@ impl Import {
     /// Begins an import, after removing what an unfinished one left.
     ///
     /// # Errors
-    /// The directory cannot be used.
+    /// The directory cannot be used, or the origin does not fit.
     pub fn begin(
         root: &Path,
-        base: ImportedBase,
+        mut base: ImportedBase,
+        origin: Option<(&Derived, Lsn)>,
         settings: &DerivedSettings,
     ) -> Result<Import, DerivedError> {
         remove_replaced(root)?;
@@ -122,12 +126,19 @@ impl Import {
         let attempt = uuid::Uuid::new_v4();
         let name = format!("{STORE_PREFIX}{}-{}", base.base.id.simple(), attempt.simple());
         let directory = root.join(&name);
-        let store = settings.limited_store().open(&directory)?;
+        let (origin, store) = match origin {
+            Some(origin) => {
+                let (origin, store) = Origin::link(origin, &directory, &mut base, settings)?;
+                (Some(origin), store)
+            }
+            None => (None, settings.limited_store().open(&directory)?),
+        };
         Ok(Import {
             root: root.to_owned(),
             name,
             store,
             base,
+            origin,
             control: None,
             batch: StoreBatch::default(),
         })
@@ -147,6 +158,19 @@ impl Import {
             if self.batch.bytes() >= BATCH_BYTES {
                 self.store.commit_to_import(std::mem::take(&mut self.batch))?;
             }
+        }
+        Ok(())
+    }
+
+    /// Adds forks that keep their pages from the origin.
+    ///
+    /// # Errors
+    /// There is no origin, or it does not have one of them with this size.
+    pub fn share(&mut self, forks: &[(RelFork, u32)]) -> Result<(), DerivedError> {
+        for &(fork, blocks) in forks {
+            let missing = || DerivedError::Import(format!("{fork} is shared, but there is no origin"));
+            self.origin.as_mut().ok_or_else(missing)?.share(fork, blocks)?;
+            self.add(vec![ContentItem::RelationSize { fork, blocks }])?;
         }
         Ok(())
     }
@@ -291,6 +315,9 @@ impl Import {
         };
         self.put(&MetaKey::Volume(VolumeItem::Base), self.base.to_bytes().into());
         self.put(&MetaKey::Volume(VolumeItem::Applied), applied.to_bytes());
+        if let Some(origin) = self.origin {
+            origin.hide_the_rest(self.base.begin(), &mut self.batch);
+        }
         self.store.commit_to_import(self.batch)?;
         self.store.flush(Space::Pages)?;
         self.store.flush(Space::Meta)?;

@@ -3,4 +3,5 @@
 pub mod base;
 pub mod compute_image;
 pub mod import;
+pub mod origin;
 pub mod wal_bytes;

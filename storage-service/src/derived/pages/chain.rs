@@ -43,7 +43,8 @@ impl Chain {
         })
     }
 
-    /// Returns the chain that continues a stored version, if that is an image or a chain.
+    /// Returns the chain that continues a stored version, if that is an image or a chain. After a major upgrade, a chain may have
+    /// records of the earlier version, and is not continued.
     pub fn after(lsn: Lsn, stored: &[u8], pg_major: PgMajor) -> Option<Chain> {
         match StoredPage::is_image(stored) {
             true => Some(Chain {
@@ -52,7 +53,7 @@ impl Chain {
                 pg_major,
                 records: Vec::new(),
             }),
-            false => Chain::parse(stored),
+            false => Chain::parse(stored).filter(|chain| chain.pg_major == pg_major),
         }
     }
 

@@ -82,24 +82,7 @@ impl OpenSnapshot {
     /// # Errors
     /// The store fails.
     pub fn delete_above(&self, lsn: Lsn) -> Result<(), DerivedError> {
-        let view = self.0.view();
-        let pages = (self.0.highest_page_lsn() > lsn).then_some(Space::Pages);
-        for space in pages.into_iter().chain([Space::Meta]) {
-            let (mut batch, mut deleted) = (StoreBatch::default(), 0_usize);
-            for version in view.versions(space, &[], END_OF_KEYS) {
-                let version = version?;
-                if version.lsn > lsn {
-                    batch.delete(space, &version);
-                    deleted += 1;
-                    if deleted.is_multiple_of(DELETIONS_PER_BATCH) {
-                        self.0.commit(std::mem::take(&mut batch))?;
-                    }
-                }
-            }
-            self.0.commit(batch)?;
-            self.0.flush(space)?;
-        }
-        Ok(())
+        delete_above(self.0.as_ref(), lsn)
     }
 
     /// Durably narrows the store to `share`. The other pages are deleted when it is in service.
@@ -135,4 +118,26 @@ impl OpenSnapshot {
         let redo = mark.map_or(Lsn::INVALID, |mark| mark.checkpoint.checkpoint.redo);
         Ok(Lsn(redo.0 - redo.0 % u64::from(base.facts.wal_segment_bytes)))
     }
+}
+
+/// See [`OpenSnapshot::delete_above`].
+pub fn delete_above(store: &dyn PageStore, lsn: Lsn) -> Result<(), DerivedError> {
+    let view = store.view();
+    let pages = (store.highest_page_lsn() > lsn).then_some(Space::Pages);
+    for space in pages.into_iter().chain([Space::Meta]) {
+        let (mut batch, mut deleted) = (StoreBatch::default(), 0_usize);
+        for version in view.versions(space, &[], END_OF_KEYS) {
+            let version = version?;
+            if version.lsn > lsn {
+                batch.delete(space, &version);
+                deleted += 1;
+                if deleted.is_multiple_of(DELETIONS_PER_BATCH) {
+                    store.commit(std::mem::take(&mut batch))?;
+                }
+            }
+        }
+        store.commit(batch)?;
+        store.flush(space)?;
+    }
+    Ok(())
 }

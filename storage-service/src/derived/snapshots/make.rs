@@ -88,7 +88,7 @@ impl Derived {
     }
 
     /// Creates `directory` as a snapshot of the page store alone.
-    pub(super) fn snapshot_store(&self, directory: &Path) -> Result<Snapshot, DerivedError> {
+    pub(in crate::derived) fn snapshot_store(&self, directory: &Path) -> Result<Snapshot, DerivedError> {
         if let Some(damage) = self.damage() {
             return Err(DerivedError::NoPages(damage));
         }

@@ -21,6 +21,7 @@ use std::path::Path;
 use std::{fs, io};
 
 pub use fork::OpenSnapshot;
+pub(super) use fork::delete_above;
 pub(super) use lend::LentSnapshots;
 pub use lend::{LentSnapshot, MAX_SNAPSHOTS};
 pub(crate) use listing::is_known_format;

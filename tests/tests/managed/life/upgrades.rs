@@ -1,5 +1,8 @@
 //! Major upgrades of managed databases.
 
+use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::Duration;
 
 use api::{Access, Operation, OperationState};
@@ -36,7 +39,7 @@ fn an_upgrade_has_every_acknowledged_commit() {
     let mut ledger = Ledger::prepare_at(&service.supervisor.binaries, &uri, 1);
     service.psql(
         &uri,
-        "CREATE TABLE unseen WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 9) n",
+        "CREATE TABLE unseen WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 9000) n",
     );
     let load = ledger.start_at(&uri, 2);
     load.throttle(Duration::from_millis(20));
@@ -70,6 +73,82 @@ fn an_upgrade_has_every_acknowledged_commit() {
 
     service.run(&["restore", "shop", "--from", &former, "--yes"]);
     assert_eq!(major(&service, &uri), "15");
+}
+
+/// Relations of each kind that are too large to be copied, and two that `pg_upgrade` does not take over.
+const RELATIONS: &str = "
+    CREATE EXTENSION amcheck;
+    CREATE TABLE t (id serial PRIMARY KEY, n int, words text[], place point, body text) WITH (fillfactor = 80);
+    INSERT INTO t (n, words, place, body)
+        SELECT n, ARRAY[md5(n::text)], point(n, n % 97), md5(n::text) FROM generate_series(1, 40000) n;
+    UPDATE t SET body = (SELECT string_agg(md5(id || '.' || i), '') FROM generate_series(1, 300) i) WHERE id <= 50;
+    CREATE INDEX ON t USING hash (n);
+    CREATE INDEX ON t USING gin (words);
+    CREATE INDEX ON t USING gist (place);
+    CREATE MATERIALIZED VIEW m AS SELECT id, body FROM t WHERE id % 4 = 0;
+    CREATE UNLOGGED TABLE u AS SELECT generate_series(1, 9000) n;
+    CREATE TABLE shrunk AS SELECT generate_series(1, 20000) n;
+    DELETE FROM shrunk WHERE n > 10000;
+    SELECT lo_from_bytea(4242, convert_to(string_agg(md5(n::text), ''), 'UTF8')) FROM generate_series(1, 20000) n;
+    CREATE INDEX invalid ON t (body) WHERE id > 50;
+    UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'invalid'::regclass";
+const CONTENT: &str = "
+    SELECT (SELECT md5(string_agg(t::text, '' ORDER BY id)) FROM t), (SELECT md5(string_agg(m::text, '' ORDER BY id)) FROM m),
+        (SELECT sum(n) FROM shrunk), md5(lo_get(4242)), (SELECT last_value FROM t_id_seq),
+        (SELECT array_agg(id) FROM t WHERE n = 777), (SELECT array_agg(id) FROM t WHERE words @> ARRAY[md5('888')]),
+        (SELECT count(*) FROM t WHERE place <@ box '(0,0),(500,50)')";
+
+fn add_files(directory: &Path, files: &mut HashMap<u64, u64>) {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        match entry.metadata() {
+            Ok(file) if file.is_file() => drop(files.insert(file.ino(), file.len())),
+            _ => add_files(&entry.path(), files),
+        }
+    }
+}
+
+#[test]
+fn an_upgrade_shares_the_tables_pages_and_outlives_the_old_volume() {
+    let options = Options {
+        archive: true,
+        ..Options::default()
+    };
+    let service = Service::start_with("upgrade-sharing", with_both_versions(options));
+    let shop = service.create("shop", &["--postgres=15"]);
+    let psql = |statements: &str| service.psql(&shop.uri, statements);
+    psql(RELATIONS);
+    // This catalog gets a file number like a user's table.
+    psql("VACUUM FULL pg_depend");
+    psql("VACUUM shrunk");
+    psql("UPDATE t SET n = n + 1 WHERE id % 1000 = 0");
+    let before = psql(CONTENT);
+    let table_bytes: u64 = psql("SELECT pg_table_size('t')").parse().unwrap();
+
+    let former = operate(&service, &UPGRADE, None).former_state.unwrap();
+    for node in &service.cluster.nodes {
+        let mut files = [HashMap::new(), HashMap::new()];
+        for (directory, files) in node.segment_dirs().iter().zip(&mut files) {
+            add_files(directory, files);
+        }
+        let shared = files[0].iter().filter(|(inode, _)| files[1].contains_key(inode));
+        assert!(shared.map(|(_, bytes)| bytes).sum::<u64>() > table_bytes / 2);
+    }
+    service.run(&["delete", former.as_str(), "--yes"]);
+    let others = "SELECT count(*), to_regclass('invalid') IS NULL FROM u";
+    assert_eq!((psql(CONTENT), psql(others)), (before, "0|t".to_owned()));
+    psql("UPDATE t SET n = n + 1 WHERE id % 500 = 0; INSERT INTO shrunk SELECT generate_series(1, 20000)");
+    let after = psql(CONTENT);
+    service.run(&["drill", "shop"]);
+    service.run(&["delete", "shop", "--yes"]);
+    service.run(&["undelete", "shop"]);
+    assert_eq!(
+        (major(&service, &shop.uri), psql(CONTENT)),
+        ("18".to_owned(), after)
+    );
+    assert_eq!(
+        psql("SELECT count(*) FROM bt_index_check('t_pkey', true), verify_heapam('t', check_toast => true)"),
+        "0"
+    );
 }
 
 #[test]
@@ -120,6 +199,11 @@ fn a_database_keeps_its_shares_through_an_upgrade_an_import_and_an_undeletion() 
     let shop = service.create("shop", &["--postgres=15", "--shares=2"]);
     let uri = without_tls(&shop.uri);
     let mut ledger = Ledger::prepare_at(&service.supervisor.binaries, &uri, 1);
+    // Its pages are in both shares.
+    service.psql(
+        &uri,
+        "CREATE TABLE wide WITH (fillfactor = 10) AS SELECT generate_series(1, 100000) n",
+    );
     let dump = service.directory().join("dump").display().to_string();
     let steps: [&[&[&str]]; 3] = [
         &[&UPGRADE],
@@ -137,6 +221,7 @@ fn a_database_keeps_its_shares_through_an_upgrade_an_import_and_an_undeletion() 
             service.run(command);
         }
         ledger.check(&mut connect(&uri));
+        assert_eq!(service.psql(&uri, "SELECT sum(n) FROM wide"), "5000050000");
         assert_eq!(
             service.show("shop").layout.unwrap().share_count,
             2,
