@@ -286,14 +286,15 @@ impl Upgrade {
         };
         local.write_configuration()?;
         add_settings(&self.directory.pgdata, "pg_quorum.volume_settings = off\n")?;
-        self.new_programs.with_server(workspace, || {
+        let analysis = self.new_programs.with_server(workspace, || {
             (self.progress)("collecting statistics");
-            if let Err(error) = self.new_programs.analyze(workspace, superuser) {
-                (self.progress)(&format!(
-                    "the statistics are incomplete; run vacuumdb --all --analyze-only: {error:#}"
-                ));
-            }
+            self.new_programs.analyze(workspace, superuser)
         })?;
+        if let Err(error) = analysis {
+            (self.progress)(&format!(
+                "the statistics are incomplete; run vacuumdb --all --analyze-only: {error:#}"
+            ));
+        }
         self.directory.write_configuration()?;
         if let Some(inheritance) = &self.inheritance {
             inheritance.write(&self.directory)?;

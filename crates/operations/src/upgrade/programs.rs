@@ -170,10 +170,10 @@ impl Programs {
     }
 
     /// Runs the new server for the duration of `work`.
-    pub fn with_server(&self, workspace: &Workspace, work: impl FnOnce()) -> Result<()> {
+    pub fn with_server<T>(&self, workspace: &Workspace, work: impl FnOnce() -> T) -> Result<T> {
         self.pg_ctl(workspace, "start")?;
-        work();
-        self.pg_ctl(workspace, "stop")
+        let outcome = work();
+        self.pg_ctl(workspace, "stop").map(|()| outcome)
     }
 
     /// No client can reach the server, and it starts no subscription.

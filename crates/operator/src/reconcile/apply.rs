@@ -167,11 +167,13 @@ impl Reconciler {
             return Err(Problem::invalid("invalid locale: a copy has that of its source"));
         }
         let original = self.require_record(&source.database.parse().map_err(Problem::invalid)?)?;
-        if postgres.is_some_and(|wanted| wanted != u32::from(original.postgres)) {
-            return Err(Problem::invalid(format!(
-                "invalid postgres: expected the source's version, {}",
-                original.postgres
-            )));
+        if let Some(wanted) = postgres {
+            let version = self.service.postgres_at(&original, source.time.as_deref())?;
+            if wanted != u32::from(version) {
+                return Err(Problem::invalid(format!(
+                    "invalid postgres: expected the source's version, {version}"
+                )));
+            }
         }
         let request = Branch {
             name,

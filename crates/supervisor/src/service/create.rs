@@ -185,6 +185,7 @@ impl Service {
                     let time = request.time.as_deref().map(resolve_time).transpose()?;
                     let source = service.serving_at(original, time.as_deref())?;
                     let record = Record {
+                        postgres: service.installed(Some(source.postgres.into()))?,
                         superuser: source.superuser,
                         ..record
                     };

@@ -94,6 +94,13 @@ impl Service {
         Ok(record)
     }
 
+    /// Returns the major version that a database has had at a time.
+    #[doc(hidden)]
+    pub fn postgres_at(&self, record: &Record, time: Option<&str>) -> Result<types::PgMajor, Problem> {
+        let time = time.map(crate::volumes::resolve_time).transpose()?;
+        Ok(self.serving_at(record.clone(), time.as_deref())?.postgres)
+    }
+
     async fn plan_copy(
         &self,
         record: &Record,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use agent::jobs::messages::{self, Job};
-use api::{Action, OperationState, Problem, Upgrade};
+use api::{Action, CopyState, OperationState, Problem, Upgrade};
 use types::{PgMajor, VolumeId};
 
 use super::Service;
@@ -31,6 +31,7 @@ impl Service {
         }
         self.installed(Some(from.into()))?;
         let to = self.installed(Some(upgrade.to))?;
+        self.require_all_nodes(record).await?;
         if upgrade.only_rehearse {
             let effect = format!(
                 "The upgrade of {name} to PostgreSQL {to} is tried in a temporary volume. Nothing is changed."
@@ -73,6 +74,26 @@ impl Service {
             (from < PgMajor::V17).then(|| "Subscriptions are disabled, and lose their position.".to_owned()),
         );
         Ok(planned)
+    }
+
+    /// The new volume is made on the same nodes.
+    async fn require_all_nodes(&self, record: &Record) -> Result<(), Problem> {
+        self.parts.volumes.discover().await?;
+        let mut copies = self.parts.volumes.storage(record.volume).await?.copies;
+        copies.retain(|copy| copy.state == CopyState::Unreachable);
+        let silent = Vec::from_iter(
+            copies
+                .iter()
+                .map(|copy| format!("{} ({})", copy.node, copy.address)),
+        );
+        match silent.is_empty() {
+            true => Ok(()),
+            false => Err(Problem::conflict(format!(
+                "an upgrade needs all nodes of database {}, but these do not answer: {}. Start them, or wait until they are replaced",
+                record.name,
+                silent.join(", ")
+            ))),
+        }
     }
 
     pub(super) async fn upgrade(
@@ -118,6 +139,9 @@ impl Service {
             for relative in [Relative::Next, Relative::Copy] {
                 self.discard_helper(&relative.of(old)).await?;
             }
+        }
+        if step != UpgradeStep::Stopped {
+            self.require_all_nodes(old).await?;
         }
         self.stop_for_upgrade(attempt, to).await?;
         Ok(Some(self.fill(attempt, &worker, to, old.volume).await?.0))

@@ -52,6 +52,7 @@ fn an_upgrade_has_every_acknowledged_commit() {
     assert_eq!(service.writer("shop").postmaster(), writer);
     assert!(service.refused(&UPGRADE[..3]).contains("--yes"));
 
+    let before = service.psql(&uri, "SELECT now()");
     let former = operate(&service, &UPGRADE, Some("importing"))
         .former_state
         .unwrap()
@@ -71,6 +72,8 @@ fn an_upgrade_has_every_acknowledged_commit() {
     assert_eq!(major(&service, &shop.reader_uri), "18");
     assert!(service.refused(&UPGRADE).contains("expected a later version"));
 
+    let past: Access = service.database(&["branch", "shop", "past", "--time", &before, "--replicas=0"]);
+    assert_eq!(major(&service, &past.uri), "15");
     service.run(&["restore", "shop", "--from", &former, "--yes"]);
     assert_eq!(major(&service, &uri), "15");
 }
@@ -153,7 +156,10 @@ fn an_upgrade_shares_the_tables_pages_and_outlives_the_old_volume() {
 
 #[test]
 fn a_failed_or_canceled_upgrade_leaves_the_database_serving_and_a_branch_stays_held_back() {
-    let (service, shop) = start("upgrade-failures");
+    let (mut service, shop) = start("upgrade-failures");
+    service.cluster.kill_node(2);
+    assert!(service.refused(&UPGRADE).contains("do not answer: az2-1"));
+    service.cluster.start_node(2);
     service.psql(&shop.uri, "CREATE TABLE t (p regproc)");
     let writer = service.writer("shop").postmaster();
     assert!(service.refused(&UPGRADE).contains("public.t.p"));
