@@ -16,6 +16,7 @@ mod regions;
 mod requests;
 mod routes;
 mod storage;
+mod tokens;
 mod uri;
 
 #[doc(hidden)]
@@ -40,5 +41,7 @@ pub use requests::{Access, Adopt, Branch, Change, Create, Failover};
 pub use reqwest::Method;
 pub use routes::{KeyPair, NodeCredentials, RegionRoutes, Route, Routes, Woken};
 pub use storage::{CopyState, Diagnosis, Finding, FindingStatus, SegmentCopy, Storage};
+#[doc(hidden)]
+pub use tokens::{ApiToken, AuditEntry, CreateToken, NamePattern, NewToken, TokenRole};
 #[doc(hidden)]
 pub use uri::split_password;

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 pub enum ProblemKind {
     /// The request is wrong in itself (400).
     Invalid,
-    /// The token is missing or wrong (401).
+    /// The token is missing or wrong (401), or does not permit the request (403).
     Unauthorized,
     /// There is no such database or route (404).
     NotFound,

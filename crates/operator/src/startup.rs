@@ -20,7 +20,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use types::VolumeId;
 use uuid::Uuid;
 
-use crate::cluster::Cluster;
+use crate::cluster::{ApiTokens, Cluster};
 use crate::lease::{Checkpoint, Leadership};
 use crate::monitoring::{self, Monitor};
 use crate::options::Options;
@@ -105,6 +105,7 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
         token_lifetime: options.token_lifetime,
     })?);
     let authority = fs::read_to_string(cluster.keys_dir().join("ca.pem"))?;
+    let tokens = ApiTokens::unpack(Api::default_namespaced(client.clone()), &cluster.keys_dir()).await?;
     let api = http::Options {
         admin_token: keys.admin_token_file(),
         gateway_token: keys.gateway_token_file(),
@@ -133,9 +134,10 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
     let reconciler = Reconciler::start(client, service.clone(), checkpoint, authority);
     monitor.get_or_init(|| Arc::clone(&reconciler));
     tracing::info!(listen = %options.listen, "serving the API and the console");
+    let changes = Arc::new(Requests(reconciler));
     tokio::select! {
         outcome = cluster.run() => outcome,
-        outcome = http::serve(listener, service, Arc::new(Requests(reconciler)), api) => outcome,
+        outcome = http::serve_with_store(listener, service, changes, api, Some(Arc::new(tokens))) => outcome,
     }
 }
 

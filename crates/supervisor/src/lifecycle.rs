@@ -67,14 +67,27 @@ pub enum Relative {
 impl Relative {
     pub const HELPERS: [Relative; 3] = [Relative::Work, Relative::Next, Relative::Copy];
 
-    pub fn of(self, record: &Record) -> DatabaseName {
-        let (name, volume) = (record.name.as_str(), record.volume.0.as_fields().0);
-        let word = match self {
+    fn word(self) -> &'static str {
+        match self {
             Relative::Next => "next",
             Relative::Work => "work",
             Relative::Copy => "copy",
             Relative::Former => "former",
-        };
+        }
+    }
+
+    /// Whether a name has the form that [`Relative::of`] gives.
+    pub fn is_derived(name: &DatabaseName) -> bool {
+        let mut all = Relative::HELPERS.into_iter().chain([Relative::Former]);
+        name.as_str().rsplit_once('-').is_some_and(|(rest, digits)| {
+            digits.len() == 8
+                && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
+                && all.any(|it| rest.ends_with(&format!("-{}", it.word())))
+        })
+    }
+
+    pub fn of(self, record: &Record) -> DatabaseName {
+        let (name, word, volume) = (record.name.as_str(), self.word(), record.volume.0.as_fields().0);
         let derived = format!("{}-{word}-{volume:08x}", &name[..name.len().min(STEM_BYTES)]);
         derived
             .parse()

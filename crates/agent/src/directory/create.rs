@@ -22,7 +22,7 @@ const LOCALE: &str = "C.UTF-8";
 const ICU: &str = "icu:";
 
 /// The parameters of a new cluster, in place of those that `initdb` derives from the machine.
-const INITIAL_PARAMETERS: [(&str, &str); 10] = [
+const INITIAL_PARAMETERS: [(&str, &str); 11] = [
     // Otherwise a job connects to the port that the server had when the job was made, which may be another database's by now.
     ("cron.use_background_workers", "on"),
     ("datestyle", "iso, mdy"),
@@ -31,6 +31,7 @@ const INITIAL_PARAMETERS: [(&str, &str); 10] = [
     ("lc_monetary", LOCALE),
     ("lc_numeric", LOCALE),
     ("lc_time", LOCALE),
+    ("log_line_prefix", "%m [%p] %q%h %u %d "),
     ("log_timezone", "UTC"),
     ("timezone", "UTC"),
     ("wal_level", "logical"),

@@ -148,7 +148,7 @@ impl Certificates {
     }
 }
 
-async fn store(secrets: &Api<Secret>, stored: Option<Secret>, wanted: Secret) -> Result<()> {
+pub(super) async fn store(secrets: &Api<Secret>, stored: Option<Secret>, wanted: Secret) -> Result<()> {
     let name = wanted.name_any();
     if let Some(mut stored) = stored {
         stored.annotations_mut().extend(wanted.annotations().clone());

@@ -3,11 +3,13 @@
 //! * `handle`: the options, and the tasks
 //! * `keys`: the authorities and keys, in a Secret that outlives the chart
 //! * `certificates`: the Secrets that are derived from them, and their renewal
+//! * `api_tokens`: the API's further tokens, in a Secret
 //! * `objects`: the chart's names and labels
 //! * `nodes`: observes the storage nodes' pods, and carries out the steps
 //! * `votes`: whether a node's copies vote
 //! * `rollout`: which pod to replace next; no I/O
 
+mod api_tokens;
 mod certificates;
 mod handle;
 mod keys;
@@ -16,4 +18,5 @@ mod objects;
 mod rollout;
 mod votes;
 
+pub use api_tokens::ApiTokens;
 pub use handle::{Cluster, Options};

@@ -10,6 +10,7 @@ pub const KEYS_SECRET: &str = "pg-quorum-keys";
 pub const NODE_SECRET: &str = "pg-quorum-node-tls";
 pub const GATEWAY_SECRET: &str = "pg-quorum-gateway";
 pub const ADMIN_SECRET: &str = "pg-quorum-admin";
+pub const TOKENS_SECRET: &str = "pg-quorum-api-tokens";
 
 /// The readiness gate of a node's pod, which keeps the disruption budget used up until the node has caught up.
 pub const VOTES_CONDITION: &str = "pg-quorum.internal/votes";

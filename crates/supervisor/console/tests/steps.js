@@ -43,13 +43,13 @@ async function copyUri() {
 
 let shop;
 
-await step("only the administrator's token signs in", async () => {
+await step("only a valid token signs in", async () => {
   await page.goto(url);
-  await fill("Administrator's token", "wrong");
+  await fill("Token", "wrong");
   await page.keyboard.press("Enter");
-  await see("not the administrator's token");
+  await see("token is wrong");
   await checkLayout("sign-in");
-  await fill("Administrator's token", ` ${token} `);
+  await fill("Token", ` ${token} `);
   await page.keyboard.press("Enter");
   await see("No databases yet");
   await checkLayout("empty");
@@ -299,6 +299,44 @@ await step("a planned failover makes the replica the writer", async () => {
   await confirm("Fail over");
   await see(replica, row("Writer"));
   assert.equal(psql(shop, "SELECT current_setting('cluster_name'), n FROM t"), `${replica}|3`);
+});
+
+await step("a created token sees its database, is refused a password, and is revoked", async () => {
+  const signIn = async (secret) => {
+    await button("Sign out").click();
+    await fill("Token", secret);
+    await page.keyboard.press("Enter");
+  };
+  await open("Access");
+  await button("New token").click();
+  await fill("Name", "support");
+  await fill("Databases", "shop, none-*");
+  await confirm("Create");
+  const secret = await card("Token support").locator("code").innerText();
+  await see("shop, none-*", card("Tokens"));
+  await checkLayout("access");
+
+  await signIn(secret);
+  await open("shop");
+  const links = await page.getByRole("navigation").getByRole("link").allInnerTexts();
+  assert.deepEqual(
+    links.map((text) => text.trim().split(/\s/)[0]),
+    ["Databases", "Health", "shop"],
+  );
+  await button("Show password").click();
+  await see("needs the role operate");
+
+  await signIn(token);
+  await open("Access");
+  await see("support", card("Audit log").getByRole("row").filter({ hasText: "/access" }));
+  await button("Revoke support").click();
+  await confirm("Revoke");
+  await see("only admin.token", card("Tokens"));
+  await signIn(secret);
+  await see("token is wrong");
+  await fill("Token", token);
+  await page.keyboard.press("Enter");
+  await open("shop");
 });
 
 await step("the console outlasts the supervisor", async () => {

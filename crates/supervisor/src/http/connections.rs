@@ -22,8 +22,10 @@ use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt;
 
 use super::Changes;
+use super::audit::AuditLog;
+use super::guard::Admission;
 use super::router::router;
-use super::tokens::{Admission, Tokens};
+use super::tokens::{TokenStore, Tokens};
 use crate::service::Service;
 
 const MAX_CONNECTIONS: usize = 512;
@@ -55,19 +57,29 @@ pub async fn serve(
     changes: Arc<dyn Changes>,
     options: Options,
 ) -> Result<()> {
+    serve_with_store(listener, service, changes, options, None).await
+}
+
+/// Like [`serve`]. With a store, the disk does not last: tokens are saved there too, and the audit log is also printed.
+///
+/// # Errors
+/// The certificate cannot be used.
+#[doc(hidden)]
+pub async fn serve_with_store(
+    listener: TcpListener,
+    service: Service,
+    changes: Arc<dyn Changes>,
+    options: Options,
+    store: Option<Arc<dyn TokenStore>>,
+) -> Result<()> {
     let tls = options.tls.map(acceptor).transpose()?;
-    let router = router(
-        service,
-        changes,
-        Tokens {
-            admin: options.admin_token,
-            gateway: options.gateway_token,
-        },
-    )?;
+    let audit = AuditLog::new(service.data_dir(), store.is_some());
+    let tokens = Tokens::new(options.admin_token, options.gateway_token, store);
+    let router = router(service, changes, tokens, audit)?;
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, client) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!("cannot accept a connection: {error}");
                 sleep(ACCEPT_PAUSE).await;
@@ -82,7 +94,7 @@ pub async fn serve(
         };
         let (tls, router) = (tls.clone(), router.clone());
         tokio::spawn(async move {
-            let (_slot, admission) = (slot, Admission::default());
+            let (_slot, admission) = (slot, Admission::new(client.ip()));
             let mut serving = std::pin::pin!(serve_connection(stream, tls, router, admission.clone()));
             if timeout(ANONYMOUS_TIMEOUT, &mut serving).await.is_err() && admission.is_granted() {
                 serving.await;

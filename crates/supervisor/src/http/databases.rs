@@ -1,4 +1,4 @@
-//! The administrator's routes. The comments on the handlers are their descriptions in OpenAPI.
+//! The routes for databases. The comments on the handlers are their descriptions in OpenAPI.
 
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::Changes;
+use super::caller::{Capacity, Client};
 use super::extract::{Name, Object};
 use super::failure::{Answer, Failure};
 use crate::service::Service;
@@ -42,9 +43,10 @@ pub fn router() -> OpenApiRouter<Service> {
 
 /// List the databases.
 #[utoipa::path(get, path = "/v1/databases",
-    responses((status = OK, body = Vec<Database>), Failure))]
-async fn list(State(service): State<Service>) -> Answer<Vec<DatabaseDetails>> {
-    let databases = service.list().await?.into_iter();
+    security(("admin" = ["view"])), responses((status = OK, body = Vec<Database>), Failure))]
+async fn list(State(service): State<Service>, caller: Client) -> Answer<Vec<DatabaseDetails>> {
+    let databases = caller.filter(service.list().await?, |it| Some(it.name.clone()));
+    let databases = databases.await?.into_iter();
     Ok(Json(
         databases.map(|database| service.details(database)).collect(),
     ))
@@ -52,29 +54,38 @@ async fn list(State(service): State<Service>) -> Answer<Vec<DatabaseDetails>> {
 
 /// List the deleted and the lost databases that the archive has, the last one of each name.
 #[utoipa::path(get, path = "/v1/archived-databases",
-    responses((status = OK, body = Vec<ArchivedDatabase>), Failure))]
-async fn list_archived(State(service): State<Service>) -> Answer<Vec<ArchivedDatabase>> {
-    Ok(Json(service.list_archived().await?))
+    security(("admin" = ["view"])), responses((status = OK, body = Vec<ArchivedDatabase>), Failure))]
+async fn list_archived(State(service): State<Service>, caller: Client) -> Answer<Vec<ArchivedDatabase>> {
+    let all = service.list_archived().await?;
+    Ok(Json(caller.filter(all, |it| Some(it.name.clone())).await?))
 }
 
 /// Create a database.
 #[utoipa::path(post, path = "/v1/databases", request_body = CreateRequest,
-    responses((status = OK, body = Access), Failure))]
-async fn create(changes: Changer, Object(body): Object<CreateRequest>) -> Answer<Access> {
+    security(("admin" = ["operate"])), responses((status = OK, body = Access), Failure))]
+async fn create(changes: Changer, caller: Client, Object(body): Object<CreateRequest>) -> Answer<Access> {
     let (request, locale) = body.split();
+    let wanted = Capacity {
+        policy: &request.policy,
+        quota_bytes: request.quota_bytes,
+        shares: request.shares,
+    };
+    caller.require_database(&request.name).await?;
+    caller.require_capacity(None, wanted).await?;
     Ok(Json(changes.create_with_locale(request, locale).await?))
 }
 
 /// Make an existing volume a database.
 #[utoipa::path(post, path = "/v1/adoptions", request_body = Adopt,
     responses((status = OK, body = Access), Failure))]
-async fn adopt(changes: Changer, Object(body): Object<Adopt>) -> Answer<Access> {
+async fn adopt(changes: Changer, caller: Client, Object(body): Object<Adopt>) -> Answer<Access> {
+    caller.require_database(&body.name).await?;
     Ok(Json(changes.adopt(body).await?))
 }
 
 /// Show a database.
 #[utoipa::path(get, path = "/v1/databases/{name}", params(Name),
-    responses((status = OK, body = Database), Failure))]
+    security(("admin" = ["view"])), responses((status = OK, body = Database), Failure))]
 async fn show(State(service): State<Service>, Name(name): Name) -> Answer<DatabaseDetails> {
     Ok(Json(service.details(service.show(&name).await?)))
 }
@@ -82,20 +93,27 @@ async fn show(State(service): State<Service>, Name(name): Name) -> Answer<Databa
 /// Change a database's policy, parameters, access rules, quota or shares.
 #[utoipa::path(patch, path = "/v1/databases/{name}", params(Name),
     request_body(content = Option<Change>, example = json!({"parameters": {"work_mem": "64MB"}})),
-    responses((status = OK, body = Database), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
 async fn change(
     State(service): State<Service>,
     changes: Changer,
+    caller: Client,
     Name(name): Name,
     Object(body): Object<Change>,
 ) -> Answer<DatabaseDetails> {
+    let wanted = Capacity {
+        policy: &body.policy,
+        quota_bytes: body.quota_bytes,
+        shares: body.shares,
+    };
+    caller.require_capacity(Some(&name), wanted).await?;
     Ok(Json(service.details(changes.change(&name, body).await?)))
 }
 
 /// Change a database's protection or expiry.
 #[utoipa::path(patch, path = "/v1/databases/{name}/lifecycle", params(Name),
     request_body(content = Option<LifecycleChange>, example = json!({"is_protected": true})),
-    responses((status = OK, body = Database), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
 async fn change_lifecycle(
     State(service): State<Service>,
     changes: Changer,
@@ -110,14 +128,26 @@ async fn change_lifecycle(
 /// Copy a database as it is now, or as it was at a time.
 #[utoipa::path(post, path = "/v1/databases/{name}/branches", params(Name),
     request_body(content = Branch, example = json!({"name": "staging"})),
-    responses((status = OK, body = Access), Failure))]
-async fn branch(changes: Changer, Name(name): Name, Object(body): Object<Branch>) -> Answer<Access> {
+    security(("admin" = ["operate"])), responses((status = OK, body = Access), Failure))]
+async fn branch(
+    changes: Changer,
+    caller: Client,
+    Name(name): Name,
+    Object(body): Object<Branch>,
+) -> Answer<Access> {
+    let wanted = Capacity {
+        policy: &body.policy,
+        quota_bytes: body.quota_bytes,
+        shares: None,
+    };
+    caller.require_database(&body.name).await?;
+    caller.require_capacity(Some(&name), wanted).await?;
     Ok(Json(changes.branch(&name, body).await?))
 }
 
 /// Start a stopped database, or wake a sleeping one.
 #[utoipa::path(post, path = "/v1/databases/{name}/start", params(Name),
-    responses((status = OK, body = Database), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
 async fn start(
     State(service): State<Service>,
     changes: Changer,
@@ -128,14 +158,14 @@ async fn start(
 
 /// End a database's sessions, and refuse connections until it is started.
 #[utoipa::path(post, path = "/v1/databases/{name}/stop", params(Name),
-    responses((status = OK, body = Database), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
 async fn stop(State(service): State<Service>, changes: Changer, Name(name): Name) -> Answer<DatabaseDetails> {
     Ok(Json(service.details(changes.stop(&name).await?)))
 }
 
 /// Make another compute the writer.
 #[utoipa::path(post, path = "/v1/databases/{name}/failover", params(Name), request_body = Option<Failover>,
-    responses((status = OK, body = Database), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
 async fn failover(
     State(service): State<Service>,
     Name(name): Name,
@@ -146,42 +176,47 @@ async fn failover(
 
 /// Replace the password of a database's URI.
 #[utoipa::path(post, path = "/v1/databases/{name}/password", params(Name),
-    responses((status = OK, body = Access), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Access), Failure))]
 async fn reset_password(State(service): State<Service>, Name(name): Name) -> Answer<Access> {
     Ok(Json(service.reset_password(&name).await?))
 }
 
 /// Show a database's URIs with the password.
 #[utoipa::path(get, path = "/v1/databases/{name}/access", params(Name),
-    responses((status = OK, body = Access), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Access), Failure))]
 async fn access(State(service): State<Service>, Name(name): Name) -> Answer<Access> {
     Ok(Json(service.access(&name).await?))
 }
 
 /// Show a database's recent load, the oldest sample first.
 #[utoipa::path(get, path = "/v1/databases/{name}/samples", params(Name),
-    responses((status = OK, body = Vec<Sample>), Failure))]
+    security(("admin" = ["view"])), responses((status = OK, body = Vec<Sample>), Failure))]
 async fn samples(State(service): State<Service>, Name(name): Name) -> Answer<Vec<Sample>> {
     Ok(Json(service.samples(&name).await?))
 }
 
 /// Show the copies of a database's volume.
 #[utoipa::path(get, path = "/v1/databases/{name}/storage", params(Name),
-    responses((status = OK, body = Storage), Failure))]
+    security(("admin" = ["view"])), responses((status = OK, body = Storage), Failure))]
 async fn storage(State(service): State<Service>, Name(name): Name) -> Answer<Storage> {
     Ok(Json(service.storage(&name).await?))
 }
 
 /// Check whether the databases would survive a failure now.
 #[utoipa::path(get, path = "/v1/doctor",
-    responses((status = OK, body = Diagnosis), Failure))]
-async fn doctor(State(service): State<Service>) -> Answer<Diagnosis> {
-    Ok(Json(service.doctor().await?))
+    security(("admin" = ["view"])), responses((status = OK, body = Diagnosis), Failure))]
+async fn doctor(State(service): State<Service>, caller: Client) -> Answer<Diagnosis> {
+    let all = service.doctor().await?;
+    // A finding about the nodes may name any volume.
+    let findings = caller
+        .filter(all.findings, |it| it.volume_name.as_ref()?.parse().ok())
+        .await?;
+    Ok(Json(Diagnosis { findings, ..all }))
 }
 
 /// Delete a database and its data. Its branches stay.
 #[utoipa::path(delete, path = "/v1/databases/{name}", params(Name),
-    responses((status = NO_CONTENT), Failure))]
+    security(("admin" = ["operate"])), responses((status = NO_CONTENT), Failure))]
 async fn delete(changes: Changer, Name(name): Name) -> Result<StatusCode, Failure> {
     changes.delete(&name).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -196,7 +231,7 @@ struct LogsQuery {
 
 /// Show the last lines of the logs of a database's computes.
 #[utoipa::path(get, path = "/v1/databases/{name}/logs", params(Name, LogsQuery),
-    responses((status = OK, body = Logs), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Logs), Failure))]
 async fn logs(State(service): State<Service>, Name(name): Name, uri: Uri) -> Answer<Logs> {
     let query = Query::<LogsQuery>::try_from_uri(&uri);
     let Ok(lines @ 1..=Logs::MAX_LINES) = query.map(|query| query.lines.unwrap_or(Logs::DEFAULT_LINES))

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 
+use super::caller::Caller;
 use super::failure::Failure;
 
 pub const MAX_BODY_BYTES: usize = 1 << 20;
@@ -41,6 +42,7 @@ impl<S: Send + Sync, T: DeserializeOwned + Serialize> FromRequest<S> for Object<
     type Rejection = Failure;
 
     async fn from_request(request: Request, _: &S) -> Result<Object<T>, Failure> {
+        let caller = request.extensions().get::<Caller>().cloned();
         let body = read_body(request).await?;
         let text: &[u8] = match body
             .strip_prefix("\u{feff}".as_bytes())
@@ -54,10 +56,14 @@ impl<S: Send + Sync, T: DeserializeOwned + Serialize> FromRequest<S> for Object<
         let invalid = |reason: &str| Problem::invalid(format!("invalid body: {reason}"));
         let Json(value) =
             Json::<T>::from_bytes(text).map_err(|error| invalid(&reason(&error.body_text())))?;
-        match misplaced_array(&serde_json::from_slice(text).unwrap_or_default(), &json!(value)) {
-            Some(field) => Err(invalid(&format!("{field}: expected an object")).into()),
-            None => Ok(Object(value)),
+        let sent = serde_json::from_slice(text).unwrap_or_default();
+        if let Some(field) = misplaced_array(&sent, &json!(value)) {
+            return Err(invalid(&format!("{field}: expected an object")).into());
         }
+        if let Some(caller) = caller {
+            caller.trail.set_body(&sent);
+        }
+        Ok(Object(value))
     }
 }
 

@@ -37,7 +37,8 @@ impl IntoResponses for Failure {
         let statuses = [
             ("400", "The request is invalid."),
             ("401", "The token is missing or wrong."),
-            ("404", "There is no such database or operation."),
+            ("403", "The token's role or databases do not permit the request."),
+            ("404", "There is no such database, operation or token."),
             ("408", "The body did not arrive in time."),
             ("409", "The database's state does not permit the request."),
             ("413", "The body is too large."),

@@ -3,6 +3,9 @@
 //! Invariant: without a token, a client gets only the console's files and the API's description. There are no cookies and no
 //! CORS headers, so a page of another origin can neither use an administrator's sign-in nor read an answer.
 
+mod access;
+mod audit;
+mod caller;
 mod changes;
 mod connections;
 mod console;
@@ -10,9 +13,11 @@ mod databases;
 mod extract;
 mod failure;
 mod gateways;
+mod guard;
 mod operations;
 mod router;
 mod tokens;
 
 pub use changes::Changes;
-pub use connections::{Options, serve};
+pub use connections::{Options, serve, serve_with_store};
+pub use tokens::{TOKENS_FILE, TokenStore};

@@ -1,4 +1,4 @@
-//! The administrator's routes for operations. The comments on the handlers are their descriptions in OpenAPI.
+//! The routes for operations. The comments on the handlers are their descriptions in OpenAPI.
 
 use agent::jobs::messages::JobRequest;
 use api::{Action, Cutover, Operation, Plan, Problem, StartOperation};
@@ -13,6 +13,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use uuid::Uuid;
 
+use super::caller::Client;
 use super::databases::Changer;
 use super::extract::{Name, Object, read_body};
 use super::failure::{Answer, Failure};
@@ -36,31 +37,35 @@ fn id(path: Result<Path<Uuid>, PathRejection>) -> Result<Uuid, Problem> {
 /// Check an operation, and describe its effects. This changes nothing.
 #[utoipa::path(post, path = "/v1/databases/{name}/plans", params(Name),
     request_body(content = Action, example = json!({"restore": {"time": "10 minutes ago"}})),
-    responses((status = OK, body = Plan), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Plan), Failure))]
 async fn plan(
     State(service): State<Service>,
+    caller: Client,
     Name(name): Name,
     Object(body): Object<Action>,
 ) -> Answer<Plan> {
+    caller.require_action(&name, &body).await?;
     Ok(Json(service.plan(&name, body).await?))
 }
 
 /// Start an operation. The answer comes when it is saved.
 #[utoipa::path(post, path = "/v1/databases/{name}/operations", params(Name),
     request_body(content = StartOperation, example = json!({"action": {"reset": {}}})),
-    responses((status = OK, body = Operation), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Operation), Failure))]
 async fn start_operation(
     State(service): State<Service>,
     changes: Changer,
+    caller: Client,
     Name(name): Name,
     Object(body): Object<StartOperation>,
 ) -> Answer<Operation> {
+    caller.require_action(&name, &body.action).await?;
     Ok(Json(changes.start_operation(&service, &name, body).await?))
 }
 
 /// Show a running operation, or the last one of a database.
 #[utoipa::path(get, path = "/v1/operations/{id}", params(("id" = Uuid, Path)),
-    responses((status = OK, body = Operation), Failure))]
+    security(("admin" = ["view"])), responses((status = OK, body = Operation), Failure))]
 async fn show_operation(
     State(service): State<Service>,
     path: Result<Path<Uuid>, PathRejection>,
@@ -70,7 +75,7 @@ async fn show_operation(
 
 /// Cancel an operation, unless it has begun to switch to a new volume.
 #[utoipa::path(post, path = "/v1/operations/{id}/cancel", params(("id" = Uuid, Path)),
-    responses((status = OK, body = Operation), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Operation), Failure))]
 async fn cancel_operation(
     State(service): State<Service>,
     path: Result<Path<Uuid>, PathRejection>,
@@ -80,7 +85,7 @@ async fn cancel_operation(
 
 /// End an import that follows its source. If that is refused, the operation gets a `problem`, and awaits the next cutover.
 #[utoipa::path(post, path = "/v1/operations/{id}/cutover", params(("id" = Uuid, Path)), request_body = Option<Cutover>,
-    responses((status = OK, body = Operation), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = Operation), Failure))]
 async fn cut_over(
     State(service): State<Service>,
     path: Result<Path<Uuid>, PathRejection>,
@@ -116,7 +121,7 @@ struct DownloadQuery {
 /// Send the next part of the dump that an import awaits.
 #[utoipa::path(put, path = "/v1/operations/{id}/dump", params(("id" = Uuid, Path), UploadQuery),
     request_body(content = Option<DumpPart>, content_type = "application/octet-stream"),
-    responses((status = NO_CONTENT), Failure))]
+    security(("admin" = ["operate"])), responses((status = NO_CONTENT), Failure))]
 async fn upload_dump(
     State(service): State<Service>,
     path: Result<Path<Uuid>, PathRejection>,
@@ -134,7 +139,7 @@ async fn upload_dump(
 
 /// Fetch a part of the dump that an export has made. It is empty at the end.
 #[utoipa::path(get, path = "/v1/operations/{id}/dump", params(("id" = Uuid, Path), DownloadQuery),
-    responses((status = OK, body = DumpPart, content_type = "application/octet-stream"), Failure))]
+    security(("admin" = ["operate"])), responses((status = OK, body = DumpPart, content_type = "application/octet-stream"), Failure))]
 async fn download_dump(
     State(service): State<Service>,
     path: Result<Path<Uuid>, PathRejection>,
@@ -151,7 +156,7 @@ async fn download_dump(
 
 /// End an export whose dump has been fetched.
 #[utoipa::path(delete, path = "/v1/operations/{id}/dump", params(("id" = Uuid, Path)),
-    responses((status = NO_CONTENT), Failure))]
+    security(("admin" = ["operate"])), responses((status = NO_CONTENT), Failure))]
 async fn end_download(
     State(service): State<Service>,
     path: Result<Path<Uuid>, PathRejection>,

@@ -16,10 +16,12 @@ use utoipa::OpenApi;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::openapi::{self, ObjectBuilder, Ref, RefOr, Schema, Type};
 
+use super::audit::AuditLog;
 use super::extract::MAX_BODY_BYTES;
 use super::failure::Failure;
-use super::tokens::{self, Tokens};
-use super::{Changes, console, databases, gateways, operations};
+use super::guard::{self, Guard};
+use super::tokens::Tokens;
+use super::{Changes, access, console, databases, gateways, operations};
 use crate::service::Service;
 
 /// The headers of every response. The console runs only its own script, which cannot turn a string into markup.
@@ -44,20 +46,41 @@ const HEADERS: [(&str, &str); 6] = [
 )]
 struct Description;
 
-pub fn router(service: Service, changes: Arc<dyn Changes>, tokens: Tokens) -> Result<Router> {
-    let (admin, admin_paths) = databases::router().merge(operations::router()).split_for_parts();
+pub fn router(
+    service: Service,
+    changes: Arc<dyn Changes>,
+    tokens: Tokens,
+    audit: AuditLog,
+) -> Result<Router> {
+    let (admin, admin_paths) = databases::router()
+        .merge(operations::router())
+        .merge(access::router())
+        .split_for_parts();
     let (gateway, gateway_paths) = gateways::router().split_for_parts();
     let mut description = Description::openapi()
         .merge_from(admin_paths)
         .merge_from(gateway_paths);
     describe_details(&mut description);
-    for name in ["admin", "gateway"] {
+    let schemes = [
+        (
+            "admin",
+            "The content of admin.token, or a created token with the route's role. A route without a role needs `admin` for all databases.",
+        ),
+        ("gateway", "The content of gateway.token."),
+    ];
+    for (name, text) in schemes {
         let scheme = Http::builder()
             .scheme(HttpAuthScheme::Bearer)
-            .description(Some(format!("The content of {name}.token.")));
+            .description(Some(text));
         let components = description.components.get_or_insert_default();
         components.add_security_scheme(name, SecurityScheme::Http(scheme.build()));
     }
+    let guard = Arc::new(Guard::new(
+        service.clone(),
+        &serde_json::to_value(&description)?,
+        tokens,
+        audit,
+    )?);
     let description = (
         [(CONTENT_TYPE, "application/json")],
         Bytes::from(description.to_json()?),
@@ -69,15 +92,17 @@ pub fn router(service: Service, changes: Arc<dyn Changes>, tokens: Tokens) -> Re
         .layer(map_response(async |response: Response| {
             ([(CONNECTION, "close")], response)
         }));
-    let guard = |routes: Router<Service>, token| -> Router {
-        routes
-            .method_not_allowed_fallback(wrong_method)
-            .layer(from_fn_with_state(token, tokens::require))
-            .with_state(service.clone())
-    };
+    let gateway = gateway
+        .method_not_allowed_fallback(wrong_method)
+        .layer(from_fn_with_state(Arc::clone(&guard), guard::admit_gateway));
+    let admin = admin
+        .fallback(wrong_path)
+        .method_not_allowed_fallback(wrong_method)
+        .layer(from_fn_with_state(Arc::clone(&guard), guard::admit));
     Ok(public
-        .merge(guard(gateway, tokens.gateway))
-        .merge(guard(admin.fallback(wrong_path), tokens.admin))
+        .merge(gateway.with_state(service.clone()))
+        .merge(admin.with_state(service))
+        .layer(Extension(guard))
         .layer(Extension(changes))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(map_response(async |response: Response| (HEADERS, response))))

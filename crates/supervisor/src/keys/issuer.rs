@@ -89,6 +89,10 @@ impl Keys {
         Ok(keys)
     }
 
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.options.data_dir
+    }
+
     pub fn admin_token_file(&self) -> PathBuf {
         self.options.directory.join(ADMIN_TOKEN)
     }

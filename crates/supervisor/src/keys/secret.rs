@@ -4,6 +4,7 @@
 //! secret                        passwords and the keys of headers are derived from it
 //! ca.pem, ca.key                the authority of gateways and computes, which the nodes do not trust
 //! admin.token, gateway.token    for the API; a missing one is created again
+//! api-tokens.json               the digests of the API's other tokens, if there are any
 //! ```
 //! The data directory and each database's record have the secret's fingerprint, so that other keys are noticed.
 

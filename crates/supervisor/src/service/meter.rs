@@ -44,7 +44,7 @@ pub(super) struct Meter {
     pub samples: VecDeque<Sample>,
 }
 
-pub(super) fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
 }
 

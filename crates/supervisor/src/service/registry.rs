@@ -92,6 +92,10 @@ impl Service {
         self.discover().await
     }
 
+    pub(crate) fn data_dir(&self) -> &std::path::Path {
+        self.parts.keys.data_dir()
+    }
+
     pub(super) fn all(&self) -> Vec<Arc<Database>> {
         self.registry.borrow().databases.values().cloned().collect()
     }

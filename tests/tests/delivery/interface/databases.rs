@@ -16,7 +16,7 @@ use super::survey::Survey;
 use super::{exits, json, openapi, reference};
 
 /// Commands and their arguments.
-pub const RUNS: [(&str, &str); 30] = [
+pub const RUNS: [(&str, &str); 34] = [
     ("database use", ""),
     ("database create", "shop"),
     ("database branch", "shop copy --time now"),
@@ -48,6 +48,10 @@ pub const RUNS: [(&str, &str); 30] = [
     ("database rejoin", "shop --yes"),
     ("database rename", "shop store"),
     ("database adopt", "old"),
+    ("database token create", "ci --role view --databases shop"),
+    ("database token list", ""),
+    ("database token revoke", "ci"),
+    ("database audit", ""),
 ];
 
 pub fn survey(build: &Build, survey: &mut Survey) {

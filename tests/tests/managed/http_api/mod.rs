@@ -4,4 +4,5 @@ mod commands;
 pub mod http;
 mod long;
 mod requests;
+mod scopes;
 mod tokens;

@@ -310,6 +310,10 @@ fn deleted_keys_are_restored_and_a_removed_token_is_replaced(cluster: &Installat
         )
     };
     let (secret, token) = read();
+    for name in ["kept", "revoked"] {
+        cluster.quorumctl(&format!("token create {name} --role=view --databases=*"));
+    }
+    cluster.quorumctl("token revoke revoked");
     plane.kubectl(&["delete", "secret/pg-quorum-keys"]);
     wait_for("the keys are back", TIMEOUT, || read().0.is_some());
     plane.kubectl(&[
@@ -321,6 +325,18 @@ fn deleted_keys_are_restored_and_a_removed_token_is_replaced(cluster: &Installat
         read().1 != token && cluster.try_quorumctl("list").is_ok()
     });
     assert_eq!(read().0, secret);
+
+    cluster.step("replace the operator, which keeps the API's tokens");
+    wait_for_log(cluster, "operator", "DELETE /v1/tokens/{token}");
+    plane.kubectl(&[
+        "delete",
+        "pods",
+        "--selector=app.kubernetes.io/component=operator",
+    ]);
+    wait_for("the next operator has the tokens", TIMEOUT, || {
+        let listed = cluster.try_quorumctl("token list");
+        listed.is_ok_and(|all| all[0]["name"] == "kept" && all[1].is_null())
+    });
 }
 
 /// Follows the manual.

@@ -15,6 +15,7 @@ use super::lifecycle::Verb;
 use super::operations::Consent;
 use super::policy::{PolicyFlags, parse_idle_time, parse_milliseconds};
 use super::supervisors::SupervisorFlags;
+use super::tokens::Access;
 use crate::commands::quota::QuotaFlag;
 
 #[derive(Args, Debug)]
@@ -34,6 +35,8 @@ pub enum Action {
     Request(Box<Request>),
     #[command(flatten)]
     Lifecycle(Box<Verb>),
+    #[command(flatten)]
+    Access(Access),
     /// Store --supervisor and --admin-token as this user's defaults, also for --nodes if given
     Use {
         /// Remove the defaults for --supervisor or --nodes instead

@@ -7,6 +7,7 @@ mod policy;
 mod requests;
 mod supervisors;
 mod text;
+mod tokens;
 mod transfers;
 
 pub use flags::DatabaseCommand;

@@ -37,6 +37,7 @@ pub async fn run(
         Action::Use { forget } => command.supervisor.store(invocation, *forget),
         Action::Request(request) => session()?.send(request, volume).await,
         Action::Lifecycle(verb) => session()?.perform(verb).await,
+        Action::Access(command) => session()?.manage_access(command).await,
     };
     // An error may quote a server's log.
     outcome

@@ -26,7 +26,7 @@ pub struct SupervisorFlags {
     /// The supervisor's address [default: as set with `database use`, else port 7180 of this machine]
     #[arg(long, env = "PG_QUORUM_SUPERVISOR", global = true, value_name = "URL", value_parser = api::parse_url)]
     supervisor: Option<String>,
-    /// A file with the administrator's token [default: as set with `database use`, else that of the packages]
+    /// A file with admin.token's content or a created token [default: as set with `database use`, else that of the packages]
     #[arg(
         long,
         env = "PG_QUORUM_ADMIN_TOKEN",

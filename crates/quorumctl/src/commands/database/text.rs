@@ -31,7 +31,7 @@ pub fn rfc3339(time: Timestamp) -> String {
     time.to_string().replace(' ', "T").replace("+00", "Z")
 }
 
-fn timestamp(time_ms: u64) -> Timestamp {
+pub fn timestamp(time_ms: u64) -> Timestamp {
     const MICROSECONDS_UNTIL_2000: i64 = 946_684_800_000_000;
     Timestamp::from_postgres(time_ms.cast_signed() * 1000 - MICROSECONDS_UNTIL_2000)
 }

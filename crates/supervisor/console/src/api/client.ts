@@ -1,4 +1,4 @@
-// Sends requests with the administrator's token, which only this tab keeps.
+// Sends requests with the user's token, which only this tab keeps.
 
 const TOKEN_KEY = "token";
 const READ_TIMEOUT_MS = 30_000;
@@ -11,8 +11,8 @@ export const isSignedIn = () => sessionStorage.getItem(TOKEN_KEY) !== null;
 export const messageOf = (error: unknown) => (error instanceof Error ? error.message : String(error));
 
 export async function signIn(token: string) {
-  if (!/^[ -~]+$/.test(token) || (await send("databases", token, {})).status === 401) {
-    throw new Error("This is not the administrator's token.");
+  if (!/^[ -~]+$/.test(token) || (await send("token", token, {})).status === 401) {
+    throw new Error("This token is wrong, revoked or expired.");
   }
   sessionStorage.setItem(TOKEN_KEY, token);
   events.dispatchEvent(new Event("session"));

@@ -11,17 +11,11 @@ export function SignIn() {
         pg_quorum
       </h1>
       <Form action="Sign in" onSubmit={(form) => signIn(text(form, "token").trim())}>
-        <Field
-          label="Administrator's token"
-          name="token"
-          type="password"
-          autocomplete="current-password"
-          required
-        />
+        <Field label="Token" name="token" type="password" autocomplete="current-password" required />
       </Form>
       <small>
-        The token is in the file <code>admin.token</code>, whose path the supervisor logs when it starts.
-        Closing this tab signs you out.
+        The administrator's token is in the file <code>admin.token</code>, whose path the supervisor logs when
+        it starts. It can create others. Closing this tab signs you out.
       </small>
     </main>
   );

@@ -27,7 +27,14 @@ pub fn api(document: &Value) -> Page {
         page.add(prose(&text(&operation["summary"])));
         page.add(prose(&text(&operation["description"])));
         let files = tokens(document, operation).map(|name| format!("{name}.token"));
-        let mut facts = vec![format!("- Token: {}", code_list(files))];
+        let created = match operation["security"][0]["admin"][0].as_str() {
+            Some(role) => format!(", or one with the role `{role}`"),
+            None if operation.get("security").is_none() => {
+                ", or one with the role `admin` for all databases".to_owned()
+            }
+            None => String::new(),
+        };
+        let mut facts = vec![format!("- Token: {}{created}", code_list(files))];
         if let Some(request) = operation.get("requestBody") {
             let label = if request["required"] == true {
                 "Body"
