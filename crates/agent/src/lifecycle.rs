@@ -58,7 +58,7 @@ impl Compute<'_> {
     /// Only the nodes know whether a kept directory is still the last owner's. Trying it saves the usual wake a round of requests.
     async fn start(&mut self) -> Result<()> {
         let (spec, log) = (self.status.spec(), &self.status.log);
-        directory::write_local_files(&spec, &self.status.placement)?;
+        directory::write_local_files(&self.status.setup.borrow(), &self.status.placement)?;
         if self.role == StartAs::Writer && cache::last_epoch().is_some() {
             log.note("starting in the kept directory");
             let Err(error) = self.start_with_fallback().await else {
@@ -79,7 +79,7 @@ impl Compute<'_> {
     }
 
     async fn start_with_fallback(&mut self) -> Result<()> {
-        let fallback = directory::configure(&self.status.spec(), self.role, &self.status.placement)?;
+        let fallback = directory::configure(&self.status.setup.borrow(), self.role, &self.status.placement)?;
         let Err(error) = self.launch().await else {
             return Ok(());
         };

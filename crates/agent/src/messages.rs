@@ -9,6 +9,9 @@ use types::{ComputeId, PgMajor, VolumeId};
 
 /// The role and the database of a new cluster's URI.
 pub const APP: &str = "app";
+/// The role that owns that database, and is no superuser.
+#[doc(hidden)]
+pub const OWNER: &str = "owner";
 
 /// The values of `quorum::succession::STANDBY_LIMITS`.
 pub type StandbyLimits = [u32; 5];
@@ -42,6 +45,52 @@ pub struct Spec {
     pub failover_priority: u32,
     pub policy: Policy,
     pub credentials: Credentials,
+}
+
+/// A [`Spec`] with what came after its release. Either can be read as the other.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Setup {
+    #[serde(flatten)]
+    pub spec: Spec,
+    #[serde(default)]
+    pub isolation: Isolation,
+}
+
+impl From<Spec> for Setup {
+    fn from(spec: Spec) -> Setup {
+        let isolation = Isolation::default();
+        Setup { spec, isolation }
+    }
+}
+
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Isolation {
+    pub direct_clients: DirectClients,
+    pub disk_budget: DiskBudget,
+}
+
+/// The TCP clients that need no gateway, apart from the database's own replicas.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum DirectClients {
+    #[default]
+    All,
+    FromAllowedNetworks,
+    Refused,
+}
+
+/// The limit for the files that a server cannot drop as it does its cache.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum DiskBudget {
+    #[default]
+    Unlimited,
+    /// Of the disk.
+    Quarter,
+    Bytes(u64),
 }
 
 /// The secrets of one database's computes.

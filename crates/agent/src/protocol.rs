@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use crate::messages::{Alteration, Order, Report, Spec, StartAs};
+use crate::messages::{Alteration, Order, Report, Setup, Spec, StartAs};
 
 pub(crate) const MAX_MESSAGE_BYTES: u64 = 8 << 20;
 /// How long a supervisor waits for the reply to an order, and to an alteration.
@@ -52,6 +52,14 @@ pub enum Request {
     Configure(Box<Spec>),
     Order(Order),
     Alter(Alteration),
+}
+
+/// The two [`Request`]s with a [`Setup`]. Either can be read as the other.
+#[doc(hidden)]
+#[derive(Serialize, Deserialize)]
+pub enum SetupRequest {
+    Start(Box<Setup>, StartAs, Box<Placement>),
+    Configure(Box<Setup>),
 }
 
 /// The compute's state after the request.

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::jobs::messages::JobRequest;
-use crate::messages::{Order, Phase};
-use crate::protocol::{Reply, Request};
+use crate::messages::{Order, Phase, Setup};
+use crate::protocol::{Reply, Request, SetupRequest};
 use crate::server::{Job, Task};
 use crate::status::Status;
 use crate::{directory, handover};
@@ -17,6 +17,7 @@ use crate::{directory, handover};
 /// How long a request may take to arrive and be answered.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 const MAX_QUEUED_JOBS: usize = 16;
+const HAS_STARTED: &str = "the compute has already started";
 
 #[derive(Clone)]
 pub struct Handler {
@@ -24,11 +25,12 @@ pub struct Handler {
     jobs: mpsc::Sender<Job>,
 }
 
-/// Requests for jobs came after the release of [`Request`], and have a reply of their own.
+/// The first two came after the release of [`Request`]. Jobs have a reply of their own.
 #[derive(Deserialize)]
 #[serde(untagged)]
-pub enum Incoming<R> {
+pub enum Incoming<S, R> {
     Job(JobRequest),
+    Setup(S),
     Other(R),
 }
 
@@ -48,17 +50,29 @@ impl Handler {
         handle(request, &self.status, &self.jobs).await?;
         Ok(self.status.report())
     }
+
+    pub fn set_up(&self, request: SetupRequest) -> Reply {
+        match request {
+            SetupRequest::Start(..) => Err(Problem::conflict(HAS_STARTED)),
+            SetupRequest::Configure(setup) => configure(&self.status, *setup).map(|()| self.status.report()),
+        }
+    }
+}
+
+fn configure(status: &Status, setup: Setup) -> Result<(), Problem> {
+    if *status.setup.borrow() != setup {
+        directory::write_local_files(&setup, &status.placement).map_err(Problem::unavailable)?;
+        status.setup.send_replace(setup);
+    }
+    Ok(())
 }
 
 async fn handle(request: Request, status: &Status, jobs: &mpsc::Sender<Job>) -> Result<(), Problem> {
     let phase = status.report().phase;
     let is_running = matches!(phase, Phase::Writer | Phase::Replica);
     match request {
-        Request::Start(..) => return Err(Problem::conflict("the compute has already started")),
-        Request::Configure(spec) if *spec != status.spec() => {
-            directory::write_local_files(&spec, &status.placement).map_err(Problem::unavailable)?;
-            status.spec.send_replace(*spec);
-        }
+        Request::Start(..) => return Err(Problem::conflict(HAS_STARTED)),
+        Request::Configure(spec) => configure(status, (*spec).into())?,
         Request::Order(Order::Stop) => status.order_stop(),
         Request::Order(Order::StopIfIdle(period)) if is_running => {
             submit(jobs, Task::StopIfIdle(period)).await?
@@ -69,7 +83,7 @@ async fn handle(request: Request, status: &Status, jobs: &mpsc::Sender<Job>) -> 
         }
         Request::Alter(alteration) if phase == Phase::Writer => submit(jobs, Task::Alter(alteration)).await?,
         Request::Alter(_) => return Err(Problem::unavailable("the compute is not a running writer")),
-        Request::Report | Request::Configure(_) | Request::Order(_) => {}
+        Request::Report | Request::Order(_) => {}
     }
     Ok(())
 }

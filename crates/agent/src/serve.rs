@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::lifecycle;
 use crate::messages::StartAs;
-use crate::protocol::{Reply, Request, receive, send};
+use crate::protocol::{Reply, SetupRequest, receive, send};
 use crate::requests::{Handler, Incoming, REQUEST_TIMEOUT};
 use crate::status::Status;
 
@@ -40,10 +40,10 @@ pub async fn serve(listener: std::os::unix::net::UnixListener) -> Result<()> {
 
 async fn await_start(listener: &UnixListener) -> Result<(Status, StartAs)> {
     let (mut stream, _) = listener.accept().await?;
-    let Request::Start(spec, role, placement) = receive(&mut stream).await? else {
+    let SetupRequest::Start(setup, role, placement) = receive(&mut stream).await? else {
         anyhow::bail!("the supervisor has ended before it ordered the start");
     };
-    let status = Status::new(*spec, placement);
+    let status = Status::new(*setup, *placement);
     send(&mut stream, &Reply::Ok(status.report())).await?;
     Ok((status, role))
 }
@@ -64,6 +64,7 @@ async fn exchange(mut stream: UnixStream, handler: Handler) -> std::io::Result<(
         Incoming::Job(request) => {
             send(&mut stream, &crate::jobs::reply(&handler.status, request).await).await
         }
+        Incoming::Setup(request) => send(&mut stream, &handler.set_up(request)).await,
         Incoming::Other(request) => send(&mut stream, &handler.reply(request).await).await,
     }
 }

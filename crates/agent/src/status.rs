@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::log::Log;
-use crate::messages::{Phase, Report, Spec};
+use crate::messages::{Isolation, Phase, Report, Setup, Spec};
 use crate::protocol::Placement;
 
 /// How long a start may take before the report explains it.
@@ -16,7 +16,7 @@ pub const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 pub struct Status {
     pub placement: Placement,
-    pub spec: watch::Sender<Spec>,
+    pub setup: watch::Sender<Setup>,
     pub log: Log,
     pub stop_ordered: Notify,
     pub job: crate::jobs::Runner,
@@ -26,15 +26,15 @@ pub struct Status {
 }
 
 impl Status {
-    pub fn new(spec: Spec, placement: Placement) -> Status {
+    pub fn new(setup: Setup, placement: Placement) -> Status {
         Status {
-            log: Log::new(&placement.log_directory, &spec.name),
+            log: Log::new(&placement.log_directory, &setup.spec.name),
             report: Mutex::new(Report {
                 port: Some(placement.port),
                 ..Report::default()
             }),
             placement,
-            spec: watch::Sender::new(spec),
+            setup: watch::Sender::new(setup),
             stop_ordered: Notify::new(),
             job: Default::default(),
             deadline: Mutex::new(Instant::now() + SLOW_START),
@@ -42,7 +42,11 @@ impl Status {
     }
 
     pub fn spec(&self) -> Spec {
-        self.spec.borrow().clone()
+        self.setup.borrow().spec.clone()
+    }
+
+    pub fn isolation(&self) -> Isolation {
+        self.setup.borrow().isolation
     }
 
     pub fn report(&self) -> Report {

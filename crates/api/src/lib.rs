@@ -28,7 +28,9 @@ pub use client::{Client, ClientError, parse_url};
 pub use database::{AwakeReason, Compute, ComputeState, Database, Logs, Origin, Sample, State, Usage};
 pub use layout::{Layout, ShareCopies};
 #[doc(hidden)]
-pub use lifecycle::{ArchivedDatabase, DatabaseDetails, FormerState, Lifecycle, LifecycleChange};
+pub use lifecycle::{
+    AccessDetails, ArchivedDatabase, DatabaseDetails, FormerState, Lifecycle, LifecycleChange,
+};
 #[doc(hidden)]
 pub use locale::{CreateRequest, Locale};
 pub use name::{DatabaseName, READER_SUFFIX};

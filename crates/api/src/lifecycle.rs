@@ -1,10 +1,10 @@
-//! A database's protection, expiry and operation.
+//! A database's protection, expiry, restrictions and operation.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use crate::{Database, DatabaseName, Operation};
+use crate::{Access, Database, DatabaseName, Operation};
 
 /// A database as the API returns it. OpenAPI describes this under the name `Database`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -13,6 +13,15 @@ pub struct DatabaseDetails {
     pub database: Database,
     #[serde(default)]
     pub lifecycle: Lifecycle,
+}
+
+/// The secrets as the API returns them. OpenAPI describes this under the name `Access`.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct AccessDetails {
+    #[serde(flatten)]
+    pub access: Access,
+    pub owner_uri: Option<String>,
+    pub owner_reader_uri: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -27,6 +36,14 @@ pub struct Lifecycle {
     pub is_placeholder: bool,
     /// The running operation, or else the last one.
     pub operation: Option<Operation>,
+    /// Whether its computes admit clients that have not come through a gateway.
+    #[serde(default)]
+    pub allows_direct_clients: bool,
+    /// The limit for each compute's temporary files and unlogged tables, or 0 for none. Without it, that is a quarter of the disk.
+    pub local_disk_bytes: Option<u64>,
+    /// Grows with each password of the role `owner`. It is 0 without that role.
+    #[serde(default)]
+    pub owner_generation: u64,
 }
 
 /// Marks the data that an operation has replaced. It can be branched, but never runs again.
@@ -45,6 +62,11 @@ pub struct LifecycleChange {
     /// The time from now until the database is deleted, or 0 for never.
     #[schema(maximum = 315360000000_u64)]
     pub expires_after_ms: Option<u64>,
+    /// Let clients from the allowed networks connect to the computes' own ports.
+    pub allows_direct_clients: Option<bool>,
+    /// The limit for each compute's temporary files and unlogged tables, at least 1 MB, or 0 for none.
+    #[schema(maximum = 9223372036854775807_u64)]
+    pub local_disk_bytes: Option<u64>,
 }
 
 /// A database that only the archive has.

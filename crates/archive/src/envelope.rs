@@ -35,6 +35,14 @@ impl ArchiveKey {
         ArchiveKey(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }
 
+    /// Returns the content of a new key's file.
+    #[doc(hidden)]
+    pub fn generate() -> std::io::Result<String> {
+        let random = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
+        let random = random.map_err(|_| std::io::Error::other("the system provides no random bytes"))?;
+        Ok(random.expose().map(|byte| format!("{byte:02x}")).concat())
+    }
+
     pub(crate) fn read(path: &Path) -> Result<ArchiveKey> {
         let invalid = |problem: &str| {
             ArchiveError::Settings(format!("could not read the key {}: {problem}", path.display()))

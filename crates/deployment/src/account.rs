@@ -3,12 +3,16 @@
 //! PostgreSQL refuses to run as root, so root starts everything as the `postgres` user that Debian's package creates.
 //! All other users run servers as themselves.
 
-use std::os::unix::fs::chown;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+
+/// As in the crate `pgdata`, whose dependencies would delay the build of `xtask`.
+#[doc(hidden)]
+pub const FIRST_DATABASE_USER: u32 = 2_001_000_000;
 
 /// The user that servers run as, and how to run a command as that user.
 #[derive(Clone, Debug)]
@@ -43,6 +47,30 @@ impl Account {
             name: name.to_owned(),
             ids: Some(ids),
         })
+    }
+
+    /// Returns the account of a database, if one owns this path.
+    #[doc(hidden)]
+    pub fn of_database(path: &Path) -> Option<Account> {
+        Account::of_owner(path).filter(|it| it.ids.is_some_and(|(uid, _)| uid >= FIRST_DATABASE_USER))
+    }
+
+    pub(crate) fn of_process(pid: u32) -> Option<Account> {
+        Account::of_owner(Path::new(&format!("/proc/{pid}/cwd")))
+    }
+
+    fn of_owner(path: &Path) -> Option<Account> {
+        let (uid, passwd) = (
+            path.metadata().ok()?.uid(),
+            std::fs::read_to_string("/etc/passwd").ok()?,
+        );
+        let entry = passwd
+            .lines()
+            .find(|line| line.split(':').nth(2) == Some(&uid.to_string()));
+        match rustix::process::getuid().is_root() {
+            true => Account::named(entry?.split(':').next()?).ok(),
+            false => Some(Account::caller()),
+        }
     }
 
     /// Returns the account of this process.

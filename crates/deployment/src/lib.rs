@@ -32,7 +32,7 @@ mod server;
 mod settings;
 mod supervisor;
 
-pub use account::Account;
+pub use account::{Account, FIRST_DATABASE_USER};
 pub use binaries::{
     Binaries, DIST_VARIABLE, cargo_profile, is_profile_guided, target_directory, workspace_root,
 };

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::Read;
 use std::net::{Shutdown, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -183,6 +184,8 @@ pub(crate) fn spawn(command: &mut Command, log: &Path, account: &Account) -> Res
         .append(true)
         .open(log)
         .with_context(|| format!("open {}", log.display()))?;
+    // It names every database, and their servers run as other accounts of this host.
+    file.set_permissions(fs::Permissions::from_mode(0o640))?;
     account.own(log)?;
     command.stdout(file.try_clone()?).stderr(file).process_group(0);
     command

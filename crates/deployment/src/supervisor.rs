@@ -163,7 +163,7 @@ impl Supervisor {
                 port: 0,
                 log: PathBuf::new(),
                 binaries: self.binaries.clone(),
-                account: self.compute_account.clone(),
+                account: Account::of_process(pid)?,
             };
             (server.pgdata.starts_with(&data) && server.postmaster() == Some(pid)).then_some(server)
         };
@@ -197,7 +197,15 @@ impl Supervisor {
     fn stop_computes(&self) -> Result<()> {
         let data = self.process().data;
         if data.exists() {
-            capture(self.command().args(["stop-computes", "--data-dir"]).arg(data))?;
+            capture(self.command().args(["stop-computes", "--data-dir"]).arg(&data))?;
+        }
+        // The next supervisor creates them again. The directory may be deleted instead.
+        let volumes = fs::read_dir(data.join("computes"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        for account in volumes.filter_map(|volume| Account::of_database(&volume.path().join("log"))) {
+            capture(Command::new("/usr/sbin/userdel").args(["--force", &account.name]))?;
         }
         Ok(())
     }

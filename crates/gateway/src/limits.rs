@@ -94,6 +94,12 @@ impl Drop for Ticket {
     }
 }
 
+/// Whether a database may have this many connections, with `free` left for all. One that takes all it can leaves a tenth, of
+/// which the next one leaves a tenth again.
+pub fn is_fair_share(own: usize, free: usize) -> bool {
+    own <= (free + 1).saturating_mul(9)
+}
+
 /// Raises the limit for open files as far as is allowed, and lowers the limits for connections to what fits.
 pub fn fit_descriptors(mut limits: Limits) -> Limits {
     let mut files = getrlimit(Resource::Nofile);
@@ -123,6 +129,19 @@ mod tests {
     use oneshot::error::TryRecvError;
 
     use super::*;
+
+    #[test]
+    fn each_greedy_database_leaves_connections_for_the_next() {
+        let mut free = 10_000;
+        let taken = [(); 3].map(|()| {
+            let own = (1..=free)
+                .take_while(|own| is_fair_share(*own, free - own))
+                .count();
+            free -= own;
+            own
+        });
+        assert_eq!((taken, free), ([9000, 900, 90], 10));
+    }
 
     #[test]
     fn only_the_oldest_connection_is_displaced_and_only_after_its_grace() {

@@ -57,7 +57,11 @@ pub async fn serve(options: Options) -> Result<()> {
         &options.token_file,
         options.supervisor_ca.as_deref(),
     )?;
-    let routes = Arc::new(Routes::open(&options.data_dir, supervisor.clone())?);
+    let routes = Arc::new(Routes::open(
+        &options.data_dir,
+        supervisor.clone(),
+        options.listen.first().map_or("", String::as_str),
+    )?);
     let gateway = Arc::new(Gateway {
         limits: fit_descriptors(options.limits),
         peers: options.peers,

@@ -102,6 +102,19 @@ pub fn init(dir: &Path) -> Result<(), PkiError> {
     drafts.iter().try_for_each(Draft::create)
 }
 
+/// Creates `archive.key`, and returns its path. Returns `None` if it exists, because that may be the only copy of a key in use.
+#[doc(hidden)]
+pub fn create_archive_key(dir: &Path) -> Result<Option<PathBuf>, PkiError> {
+    let path = dir.join("archive.key");
+    if path.exists() {
+        return Ok(None);
+    }
+    let key = archive::ArchiveKey::generate().map_err(|source| file_error(&path, source))?;
+    Draft::write(path.clone(), &line(&key), 0o600)?
+        .create()
+        .map(|()| Some(path))
+}
+
 fn line(text: &str) -> String {
     format!("{text}\n")
 }

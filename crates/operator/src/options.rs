@@ -98,6 +98,9 @@ pub struct Options {
     /// The file with the key of an encrypted archive
     #[arg(long, env = "QUORUM_OPERATOR_ARCHIVE_KEY", value_name = "FILE")]
     pub archive_key: Option<PathBuf>,
+    /// Without --archive-key, use the one among the keys, if they have one
+    #[arg(long, env = "QUORUM_OPERATOR_DEFAULT_ARCHIVE_KEY")]
+    pub default_archive_key: bool,
     /// The storage nodes of another region, for followers; repeat the flag, or separate regions by ';'
     #[arg(long, env = "QUORUM_OPERATOR_REGION", value_name = "NAME=HOST:PORT,…", value_delimiter = ';', value_parser = supervisor::parse_region)]
     pub region: Vec<(String, Vec<String>)>,

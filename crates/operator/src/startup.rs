@@ -111,7 +111,10 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
         gateway_token: keys.gateway_token_file(),
         tls: Some(cluster.api_certificate()),
     };
-    let volumes = Volumes::new(Arc::clone(&keys), volume_options(&options))?;
+    let volumes = Volumes::new(
+        Arc::clone(&keys),
+        volume_options(&options, &cluster.authority_dir()),
+    )?;
     volumes.name_regions(options.region.clone());
     let pods = Pods::adopt(
         client.clone(),
@@ -141,7 +144,9 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
     }
 }
 
-fn volume_options(options: &Options) -> volumes::Options {
+fn volume_options(options: &Options, authority: &std::path::Path) -> volumes::Options {
+    let own_key =
+        Some(authority.join("archive.key")).filter(|key| options.default_archive_key && key.exists());
     volumes::Options {
         data_dir: options.data_dir.clone(),
         quorumctl: PathBuf::new(),
@@ -152,7 +157,7 @@ fn volume_options(options: &Options) -> volumes::Options {
             max_share_bytes: options.max_share_bytes,
         },
         archive_credentials: options.archive_credentials.clone(),
-        archive_key: options.archive_key.clone(),
+        archive_key: options.archive_key.clone().or(own_key),
         source_credentials: None,
     }
 }

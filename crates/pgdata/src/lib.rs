@@ -84,3 +84,10 @@ impl PgdataError {
         move |source| PgdataError::Io { path, source }
     }
 }
+
+/// A file in the data directory, with which an agent keeps temporary and unlogged tables from growing.
+#[doc(hidden)]
+pub const OVER_DISK_BUDGET: &str = "pg_quorum/over-disk-budget";
+/// The lowest ID of the accounts that a supervisor creates for databases.
+#[doc(hidden)]
+pub const FIRST_DATABASE_USER: u32 = 2_001_000_000;

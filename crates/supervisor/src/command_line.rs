@@ -9,6 +9,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::Result;
+use clap::builder::BoolishValueParser;
 use clap::{Args, Parser, Subcommand};
 use input::{Seconds, Size};
 use tracing_subscriber::EnvFilter;
@@ -100,7 +101,7 @@ pub struct Flags {
     /// Write DATA_DIR/gateway.token for a gateway that runs under this account
     #[arg(long, env = "QUORUM_SUPERVISOR_GATEWAY_USER", value_name = "NAME")]
     pub gateway_user: Option<String>,
-    /// The account that runs the computes
+    /// The account that runs the computes if databases cannot have their own
     #[arg(
         long,
         env = "QUORUM_SUPERVISOR_COMPUTE_USER",
@@ -108,6 +109,9 @@ pub struct Flags {
         default_value = "postgres"
     )]
     pub compute_user: String,
+    /// Run all computes as --compute-user, which lets each database's superuser read and change the others
+    #[arg(long, env = "QUORUM_SUPERVISOR_SHARED_ACCOUNT", value_parser = BoolishValueParser::new())]
+    pub shared_account: bool,
     /// The address at which computes listen, and gateways reach them
     #[arg(
         long,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use agent::jobs::messages::{JobReply, JobRequest};
-use agent::messages::{Alteration, Order, Report, Spec, StartAs};
-use api::Problem;
+use agent::messages::{Alteration, Order, Report, Setup, Spec, StartAs};
+use api::{Finding, Problem};
 use async_trait::async_trait;
 use types::{PgMajor, VolumeId};
 
@@ -63,6 +63,24 @@ pub trait Driver: Send + Sync {
         slot: Slot,
         alteration: Alteration,
     ) -> Result<Vec<String>, Problem>;
+
+    /// Like [`Driver::start`], with the parts of the description that a [`Spec`] lacks.
+    #[doc(hidden)]
+    async fn start_with(&self, slot: Slot, setup: &Setup, role: StartAs) -> Result<(), Problem> {
+        self.start(slot, &setup.spec, role).await
+    }
+
+    /// The same for [`Driver::configure`]. It succeeds only if the agent has the change.
+    #[doc(hidden)]
+    async fn configure_with(&self, slot: Slot, setup: &Setup) -> Result<(), Problem> {
+        self.configure(slot, &setup.spec).await
+    }
+
+    /// Returns the problems of the place where the computes run.
+    #[doc(hidden)]
+    fn findings(&self) -> Vec<Finding> {
+        Vec::new()
+    }
 
     /// Sends a request for a job to a compute's agent.
     #[doc(hidden)]

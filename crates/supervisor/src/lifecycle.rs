@@ -32,9 +32,46 @@ pub struct Lifecycle {
     pub last_operation: Option<Operation>,
     /// For each field of a resource that asks for an operation, the last value that was acted on.
     pub requests: BTreeMap<String, String>,
+    pub generations: Generations,
+    /// With `None`, these two have the installation's default.
+    pub allows_direct_clients: Option<bool>,
+    pub local_disk_bytes: Option<u64>,
+}
+
+/// The numbers from which secrets are derived, apart from the URI's password. They only grow.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Generations {
+    /// Of the password of the role `owner`. It is 0 without that role.
+    pub owner: u64,
+    /// Of the replicas' password, the gateways' key and the computes' token.
+    pub secrets: u64,
+    /// The storage nodes read this, and refuse the tokens of earlier generations.
+    pub oldest_token: u64,
+}
+
+impl Generations {
+    /// Returns these with the secrets of the same database in another region. Tokens are refused only once the computes have new ones.
+    pub fn merged(self, other: Generations) -> Generations {
+        Generations {
+            owner: self.owner.max(other.owner),
+            secrets: self.secrets.max(other.secrets),
+            ..self
+        }
+    }
 }
 
 impl Lifecycle {
+    /// Returns the lifecycle of a new database with this one's data and restrictions. Its own volume gives it other secrets.
+    pub fn of_copy(&self) -> Lifecycle {
+        Lifecycle {
+            generations: self.generations,
+            allows_direct_clients: self.allows_direct_clients,
+            local_disk_bytes: self.local_disk_bytes,
+            ..Lifecycle::default()
+        }
+    }
+
     /// Whether no server may run on this volume, whatever its stage.
     pub fn withholds_servers(&self) -> bool {
         self.is_placeholder

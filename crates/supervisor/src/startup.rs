@@ -32,6 +32,7 @@ pub async fn run(flags: Flags) -> Result<()> {
     fs::create_dir_all(&flags.data_dir)
         .with_context(|| format!("cannot create {}", flags.data_dir.display()))?;
     let _lock = lock(&flags.data_dir)?;
+    processes::release_reserve(&flags.data_dir);
     let parts = assemble(flags)?;
     let listener = TcpListener::bind(listen)
         .await
@@ -143,7 +144,7 @@ fn assemble(flags: Flags) -> Result<Parts> {
     volumes.name_regions(flags.region);
     Ok(Parts {
         volumes,
-        driver: Arc::new(Processes::new(processes)?),
+        driver: Arc::new(Processes::open(processes, !flags.shared_account)?),
         keys,
         usage_dir,
         awake: None,

@@ -41,7 +41,27 @@ pub struct Claims {
     pub expires: OffsetDateTime,
 }
 
+/// The bearer of the tokens that a supervisor gives to computes. After a rotation, a blank and the generation follow.
+const SUPERVISED_COMPUTE: &str = "supervised compute";
+
 impl Claims {
+    #[doc(hidden)]
+    pub fn supervised_compute(generation: u64) -> String {
+        match generation {
+            0 => SUPERVISED_COMPUTE.to_owned(),
+            _ => format!("{SUPERVISED_COMPUTE} {generation}"),
+        }
+    }
+
+    /// Returns `None` unless the bearer is a supervised compute.
+    #[doc(hidden)]
+    pub fn generation(&self) -> Option<u64> {
+        match self.bearer.strip_prefix(SUPERVISED_COMPUTE)? {
+            "" => Some(0),
+            number => number.strip_prefix(' ')?.parse().ok(),
+        }
+    }
+
     pub fn has_expired(&self, now: OffsetDateTime) -> bool {
         now >= self.expires
     }

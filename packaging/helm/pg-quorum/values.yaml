@@ -83,8 +83,11 @@ archive:
   url: ""
   # A Secret whose entry `credentials` has lines such as AWS_ACCESS_KEY_ID=…
   secret: ""
-  # A Secret whose entry `key` has 64 hexadecimal digits, to encrypt the archive.
+  # A Secret whose entry `key` has 64 hexadecimal digits, to encrypt the archive. The default is the key in the Secret pg-quorum-keys, which
+  # an installation from 0.2.0 lacks. Without the key, nothing can be restored.
   keySecret: ""
+  # Leaves the archive unencrypted, unless keySecret is set.
+  unencrypted: false
   # For the service accounts of nodes and operator, to use a workload identity instead of `secret`.
   serviceAccountAnnotations: {}
 

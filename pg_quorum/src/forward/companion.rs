@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::ffi::{CStr, CString};
 use std::time::{Duration, Instant};
 
+use pgdata::configuration::COMPANION_ROLE;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::panic::CaughtError;
 
@@ -26,6 +27,9 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to check for interrupts and for another writer, and to repeat a cancel. The writer ignores a cancel that arrives
 /// between two statements.
 const POLL: Duration = Duration::from_millis(50);
+/// How long to repeat a login that fails for the replicas' password, and how often. A follower learns of a new one within ten seconds.
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(15);
+const ROTATION_POLL: Duration = Duration::from_millis(250);
 /// How often to read from an idle connection. A server that ends a session sends a message or two before it closes it.
 const IDLE_READS: usize = 4;
 
@@ -83,7 +87,7 @@ impl Companion {
     /// Connects as the session's user. Raises an ERROR if that fails.
     pub fn open() -> Result<Companion, RemoteReport> {
         let address = upstream::address();
-        let connection = connect(address.as_ref()).unwrap_or_else(|Broken(reason)| refuse_writer(reason));
+        let connection = log_in(address.as_ref()).unwrap_or_else(|Broken(reason)| refuse_writer(reason));
         let mut companion = Companion {
             connection,
             address,
@@ -303,6 +307,20 @@ fn note_error(reply: &Reply, first: &mut Option<RemoteReport>) -> Result<(), Fai
         first.get_or_insert(error);
     }
     Ok(())
+}
+
+fn log_in(address: Option<&Address>) -> Result<Connection, Broken> {
+    let began = Instant::now();
+    loop {
+        match connect(address) {
+            // The writer's message names the role in any language.
+            Err(Broken(reason)) if reason.contains(COMPANION_ROLE) && began.elapsed() < ROTATION_TIMEOUT => {
+                std::thread::sleep(ROTATION_POLL);
+                interrupts::process();
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 fn connect(address: Option<&Address>) -> Result<Connection, Broken> {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_guard, pg_sys};
 
-use super::{activity, gateway};
+use super::{activity, gateway, origin};
 use crate::forward::login;
 use crate::os::clock::{self, Tick};
 use crate::pg::process::listeners;
@@ -51,8 +51,13 @@ unsafe extern "C-unwind" fn after_authentication(port: *mut pg_sys::Port, status
         if let Some(next) = NEXT_AUTHENTICATION.get().copied().flatten() {
             next(port, status);
         }
+        let is_local = listeners::is_unix_socket(*port.cast::<pg_sys::pgsocket>());
+        // Also after a wrong password, so that the refusal does not tell which one is right.
+        if status != pg_sys::STATUS_EOF {
+            origin::admit(is_local);
+        }
         if status == pg_sys::STATUS_OK.cast_signed() {
-            admit_connection(listeners::is_unix_socket(*port.cast::<pg_sys::pgsocket>()));
+            admit_connection(is_local);
         }
     }
 }

@@ -21,6 +21,7 @@ mod index_scans;
 mod libraries;
 mod masks;
 mod node_receiver;
+mod origin;
 mod outbound;
 mod promotion;
 mod quota;

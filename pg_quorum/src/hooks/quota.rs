@@ -1,6 +1,10 @@
-//! Refuses to extend relations while the volume exceeds its quota.
+//! Refuses to extend relations while the volume exceeds its quota, and local ones while the server exceeds its disk budget.
 //!
 //! The error is raised where `md.c` reports a full disk, so every caller is prepared for it.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 use pgrx::{PgSqlErrorCode, pg_sys};
 use quorum::quota::QuotaUsage;
@@ -15,9 +19,37 @@ use crate::shared;
 const FIRST_USER_FILE: u32 = 16384;
 /// `LargeObjectRelationId`: the catalog that holds users' data.
 const LARGE_OBJECTS: u32 = 2613;
+/// How long a process relies on its last look at the agent's mark.
+const BUDGET_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Raises an ERROR unless a fork of a temporary relation may grow.
+pub fn admit_temporary_growth() {
+    if is_over_disk_budget() && !is_exempt() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_DISK_FULL,
+            "could not extend relation: temporary files and unlogged tables exceed the budget for the local disk",
+            |report| {
+                report.set_hint("Use DROP or TRUNCATE, or run \"quorumctl database set\" with --local-disk.")
+            },
+        );
+    }
+}
+
+fn is_over_disk_budget() -> bool {
+    thread_local! {
+        static LAST: Cell<Option<(Instant, bool)>> = const { Cell::new(None) };
+    }
+    let recent = LAST.get().filter(|(at, _)| at.elapsed() < BUDGET_INTERVAL);
+    let look = recent.unwrap_or_else(|| (Instant::now(), Path::new(pgdata::OVER_DISK_BUDGET).exists()));
+    LAST.set(Some(look));
+    look.1
+}
 
 /// Raises an ERROR unless the fork may grow.
 pub fn admit_growth(target: Target) {
+    if target.fork.fork == ForkNumber::Main && is_over_disk_budget() && target.is_local() {
+        admit_temporary_growth();
+    }
     let Some(usage) = shared::state().quota.usage().filter(QuotaUsage::is_exceeded) else {
         return;
     };

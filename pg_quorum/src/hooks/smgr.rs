@@ -148,6 +148,9 @@ pub fn add_blocks(
 ) {
     // The range is empty if the fork cannot grow any further, which md.c reports.
     let Some(target) = shared_target(reln, number).filter(|_| !blocks.is_empty()) else {
+        if !is_replica() {
+            quota::admit_temporary_growth();
+        }
         return extend_files(blocks);
     };
     if is_replica() {

@@ -41,6 +41,7 @@ pub fn init() {
     activity::define_settings();
     outbound::define_setting();
     super::agent_role::define_setting();
+    super::origin::define_settings();
     crate::link::lookups::configure();
     let later_libraries = configuration::inherit();
     settings::warn_of_unknown();

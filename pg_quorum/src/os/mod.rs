@@ -14,4 +14,5 @@ pub mod kernel;
 pub mod libraries;
 pub mod patch;
 pub mod socket;
+pub mod socket_owner;
 pub mod thread;

@@ -5,6 +5,9 @@
 //!                          a compute's, or none: may do what its token permits
 //!   token                  volume, role, expiry
 //! ```
+//! A database's superuser can read the token of a supervised compute. So that token neither deletes the volume, nor
+//! saves a tool's value, nor makes the volume a follower or a copy. A rotation ends it.
+//!
 //! Without token keys, any client that can connect may read and write; only the peer service refuses a compute's
 //! certificate. With token keys, each gRPC call is checked twice: here, before it reaches a service, for a valid token or
 //! a node's certificate; then by the service, which knows what the request does, through its [`Grant`]. A stream checks
@@ -15,6 +18,7 @@
 //! Refusals are gRPC errors (`unauthenticated`, `permission_denied`). They are counted, and logged at most once a
 //! second.
 
+mod generations;
 mod refusals;
 mod servers;
 
@@ -22,18 +26,20 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorum::succession::ServerReport;
+use quorum::values::DatabaseRecord;
 use time::OffsetDateTime;
 use tls::{Caller, Peer};
 use token::{Claims, Role, TokenKeys};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Status};
-use types::{NodeName, VolumeId};
+use types::{Membership, NodeName, VolumeId};
 
 pub use refusals::Refusals;
 pub use servers::{SeenServer, SeenServers};
 
 /// The prefix of a token in the `authorization` header.
 const SCHEME: &str = "Bearer ";
+pub(crate) const ONLY_SERVING: &str = "the token of a supervised compute only permits running its server";
 
 /// The kind of access to a volume that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +57,7 @@ pub struct Access {
     keys: Option<TokenKeys>,
     pub refusals: Refusals,
     pub servers: SeenServers,
+    pub(crate) generations: generations::Generations,
 }
 
 /// The permissions of a request, kept among its extensions.
@@ -71,6 +78,7 @@ impl Access {
             keys,
             refusals: Refusals::default(),
             servers: SeenServers::default(),
+            generations: generations::Generations::default(),
         }
     }
 
@@ -144,6 +152,38 @@ impl Grant {
         self.check(Some((right, volume)))
     }
 
+    /// Checks whether the request may change the volume in a way that no server needs.
+    pub(crate) fn may_administer(&self, volume: VolumeId) -> Result<(), Status> {
+        self.may(Right::Write, volume)?;
+        match self.is_supervised() {
+            true => Err(self.refuse(Denial::NotPermitted(ONLY_SERVING.to_owned()))),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the token is not known to be another than a supervised compute's.
+    pub(crate) fn is_supervised(&self) -> bool {
+        let keys = self.access.keys.as_ref();
+        keys.is_some_and(|keys| {
+            !self
+                .claims(keys)
+                .is_ok_and(|claims| claims.generation().is_none())
+        })
+    }
+
+    /// Checks whether the request may give the volume this membership. Nodes and relays hand a follower the log of its source.
+    pub(crate) fn may_propose(&self, volume: VolumeId, membership: &Membership) -> Result<(), Status> {
+        match membership.source() {
+            Some(_) => self.may_administer(volume),
+            None => self.may(Right::Write, volume),
+        }
+    }
+
+    /// Makes a record that has just been saved count at once.
+    pub(crate) fn note_record(&self, volume: VolumeId, record: &DatabaseRecord) {
+        self.access.generations.note(volume, record);
+    }
+
     /// Whether the request may also write to the volume. A negative answer does not count as a refusal, because the
     /// request may still read.
     pub fn could_write(&self, volume: VolumeId) -> bool {
@@ -192,7 +232,7 @@ impl Grant {
                 "the node also keeps other volumes, so the request needs a storage node's certificate";
             return Err(self.refuse(Denial::NotPermitted(reason.to_owned())));
         }
-        self.may(Right::Write, own)
+        self.may_administer(own)
     }
 
     /// Checks whether the request may take an empty node away from all volumes. That takes a node's certificate.
@@ -268,8 +308,14 @@ impl Grant {
             .and_then(|value| value.to_str().ok()?.strip_prefix(SCHEME));
         let shown = shown
             .ok_or_else(|| Denial::Unauthenticated("a token is required, but none was sent".to_owned()))?;
-        keys.verify(shown, OffsetDateTime::now_utc())
-            .map_err(|error| Denial::Unauthenticated(error.to_string()))
+        let claims = keys.verify(shown, OffsetDateTime::now_utc());
+        let claims = claims.map_err(|error| Denial::Unauthenticated(error.to_string()))?;
+        match claims.generation() {
+            Some(generation) if generation < self.access.generations.oldest(claims.volume) => Err(
+                Denial::Unauthenticated(format!("the token of \"{}\" has been replaced", claims.bearer)),
+            ),
+            _ => Ok(claims),
+        }
     }
 
     fn decide(&self, wanted: Option<(Right, VolumeId)>) -> Result<(), Denial> {

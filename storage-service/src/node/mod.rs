@@ -11,6 +11,7 @@
 //! * `volume_size`, `disk_usage`: measure the volume for its quota, and the segment for the node's limit
 //! * `backtrack`: keeps snapshots for clones of earlier moments
 //! * `archiver`: uploads WAL and snapshots to the archive
+//! * `records`: passes the database records on to the access rules
 //! * `downgrade`: converts a stopped node for the last release
 //! * this file: starts and stops the node
 
@@ -27,6 +28,7 @@ mod mend;
 mod newer_format;
 mod no_answer;
 mod open_segment;
+mod records;
 mod scrub;
 mod segments;
 mod volume_size;
@@ -140,11 +142,16 @@ impl Node {
         access: Arc<Access>,
         lock: DataDirLock,
     ) -> Node {
-        let swept = Arc::clone(&segments);
+        records::note_all(&segments, &access);
+        let (swept, rules) = (Arc::clone(&segments), Arc::clone(&access));
         let sweeper = segments.tasks.spawn("sweeping segments", move || {
-            let swept = Arc::clone(&swept);
+            let (swept, rules) = (Arc::clone(&swept), Arc::clone(&rules));
             async move {
-                tokio::join!(Arc::clone(&swept).sweep(), swept.expire_archives());
+                tokio::join!(
+                    Arc::clone(&swept).sweep(),
+                    Arc::clone(&swept).expire_archives(),
+                    records::keep_noting(&swept, &rules)
+                );
             }
         });
         let observed = ObservedNode {

@@ -234,7 +234,7 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::AdminReply>, Status> {
         let grant = Grant::of(&request)?;
         let request = CreateRequest::try_from(request.into_inner())?;
-        grant.may(Right::Write, request.volume)?;
+        grant.may_propose(request.volume, &request.membership)?;
         reply(self.segments.assign(request).await)
     }
 
@@ -268,10 +268,11 @@ impl Admin for AdminService {
         let request = request.into_inner();
         let volume = VolumeId(uuid_from_wire(&request.volume, "the volume")?);
         let segment = SegmentId(uuid_from_wire(&request.segment, "the segment")?);
-        grant.may(Right::Write, volume)?;
         let removal = if request.only_if_empty {
+            grant.may(Right::Write, volume)?;
             Removal::Unfinished
         } else {
+            grant.may_administer(volume)?;
             Removal::Deleted
         };
         reply(self.segments.remove(volume, segment, removal).await)

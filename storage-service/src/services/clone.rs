@@ -64,7 +64,7 @@ async fn converse(
     let request = CloneRequest::try_from(begin)?;
     let (context, volume) = (request.context, request.clone);
     grant.may(Right::Read, context.volume)?;
-    clone_grant.may(Right::Write, volume)?;
+    clone_grant.may_administer(volume)?;
     let original = segments.find(&context).await?;
     original.segment.check_context(&context)?;
     if let Some(until) = request.until {

@@ -52,7 +52,7 @@ async fn carry_out(
 ) -> Result<SegmentId, NoAnswer> {
     let original_grant = grant.with_token(request.original_token.as_deref());
     let request = RestoreRequest::try_from(request)?;
-    grant.may(Right::Write, request.volume)?;
+    grant.may_administer(request.volume)?;
     original_grant.may(Right::Read, request.original)?;
     if request.volume == request.original {
         return Err(Status::invalid_argument("a restored volume needs a UUID of its own").into());

@@ -95,7 +95,7 @@ impl SegmentRpc for SegmentService {
     async fn start(&self, request: Request<v1::StartRequest>) -> Result<Response<v1::StartReply>, Status> {
         let grant = Grant::of(&request)?;
         let request = StartRequest::try_from(request.into_inner())?;
-        grant.may(Right::Write, request.context.volume)?;
+        grant.may_propose(request.context.volume, &request.membership)?;
         let open = match self.segments.find(&request.context).await {
             Ok(open) => open,
             Err(error) => {
@@ -139,7 +139,7 @@ impl SegmentRpc for SegmentService {
         let v1::ChangeMembershipRequest { context, membership } = request.into_inner();
         let context = RequestContext::try_from(context.ok_or(WireError::Missing("the context"))?)?;
         let membership = Membership::try_from(membership.ok_or(WireError::Missing("the membership"))?)?;
-        grant.may(Right::Write, context.volume)?;
+        grant.may_propose(context.volume, &membership)?;
         let open = match self.segments.find(&context).await {
             Ok(open) => open,
             Err(error) => {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use proto::v1::values_server::Values;
 use proto::{WireError, v1};
 use quorum::RequestContext;
-use quorum::values::{SavedValue, ValueKey};
+use quorum::values::{DatabaseRecord, SavedValue, ValueKey, ValueName};
 use tonic::{Request, Response, Status};
 
 use super::segment::blocking;
-use crate::access::{Grant, Right};
+use crate::access::{Grant, ONLY_SERVING, Right};
 use crate::node::Segments;
 
 /// The `Values` gRPC service.
@@ -52,12 +52,23 @@ impl Values for ValuesService {
         let context = RequestContext::try_from(context.ok_or(WireError::Missing("the context"))?)?;
         grant.may(Right::Write, context.volume)?;
         let name = parse_name(&name)?;
-        let saved = SavedValue::from(saved.ok_or(WireError::Missing("the value"))?);
+        let mut saved = SavedValue::from(saved.ok_or(WireError::Missing("the value"))?);
         if !name.permits(&saved, context.epoch.number) {
             return Err(Status::invalid_argument(
                 "the value is too large, or of a later epoch",
             ));
         }
+        // A writer that heals passes these on. It is only told when the segment has copied them from its peers.
+        if !name.needs_epoch() && grant.is_supervised() {
+            let found = self.0.find(&context).await;
+            if found.is_ok_and(|open| open.segment.value_file(name).version() < Some(saved.version)) {
+                return Err(Status::permission_denied(ONLY_SERVING));
+            }
+            saved = SavedValue::default();
+        }
+        let record = (name == ValueName::Database.into())
+            .then(|| DatabaseRecord::of(&saved))
+            .flatten();
         let refused = match self.0.find(&context).await {
             Ok(open) => blocking(&open.segment, move |segment| {
                 segment.save_value(&context, name, &saved)
@@ -67,6 +78,9 @@ impl Values for ValuesService {
             .map(|refused| (*refused).into()),
             Err(error) => Some(error.into_refusal()?),
         };
+        if let (Some(record), None) = (record, &refused) {
+            grant.note_record(context.volume, &record);
+        }
         Ok(Response::new(v1::SaveValueReply { refused }))
     }
 }

@@ -513,6 +513,55 @@ async fn a_request_without_a_token_that_counts_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_supervised_compute_cannot_make_its_volume_follow_another() {
+    let site = Site::start().await;
+    let (volume, neighbor) = (site.volume, VolumeId::random());
+    let compute = site.with_token(&token(
+        &site.pki(),
+        &Claims::supervised_compute(0),
+        volume,
+        Role::Compute,
+        HOUR,
+    ));
+    let mut following = Membership::first(vec![site.member()]);
+    following.replication = Some(Box::new(types::Replication {
+        source: Some(types::SourceVolume {
+            volume: neighbor,
+            nodes: vec![site.node.address().to_string()],
+        }),
+        lineage: types::Lineage::first(neighbor),
+        is_clone: false,
+        forced_at: None,
+    }));
+    let assign = v1::AssignSegmentRequest {
+        membership: Some(following.clone().into()),
+        ..site.create(volume)
+    };
+    assert_eq!(
+        code(compute.admin().assign_segment(assign).await),
+        Some(Code::PermissionDenied)
+    );
+    site.start_epoch(&compute).await;
+    let membership = Some(following.stamped(epoch()).into());
+    let start = v1::StartRequest {
+        membership: membership.clone(),
+        ..site.start_request(volume)
+    };
+    let context = Some(site.context(volume).into());
+    let codes = [
+        code(compute.segment().start(start).await),
+        code(
+            compute
+                .segment()
+                .change_membership(v1::ChangeMembershipRequest { context, membership })
+                .await,
+        ),
+        code(compute.admin().delete_segment(site.delete(volume)).await),
+    ];
+    assert_eq!(codes, [Some(Code::PermissionDenied); 3]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_is_good_for_its_volume_and_its_role_only() {
     let site = Site::start().await;
     let (ours, other) = (site.volume, VolumeId::random());

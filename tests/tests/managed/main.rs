@@ -8,6 +8,7 @@ mod databases;
 mod drivers;
 mod gateway;
 mod http_api;
+mod isolation;
 mod kubelet;
 mod kubernetes;
 mod life;

@@ -170,11 +170,21 @@ pub fn logged(
     logs: &Path,
     run: impl FnOnce(&mut Command) -> Result<()>,
 ) -> Result<Vec<Transaction>> {
+    logged_at(&server.uri(), command, logs, run)
+}
+
+/// Like [`logged`], at a URI.
+pub fn logged_at(
+    uri: &str,
+    command: &mut Command,
+    logs: &Path,
+    run: impl FnOnce(&mut Command) -> Result<()>,
+) -> Result<Vec<Transaction>> {
     const PREFIX: &str = "latency";
     command
         .arg("--log")
         .arg(format!("--log-prefix={}", logs.join(PREFIX).display()))
-        .arg(server.uri());
+        .arg(uri);
     run(command)?;
     let mut transactions = Vec::new();
     for entry in fs::read_dir(logs)? {

@@ -90,6 +90,7 @@ impl SecondRegion {
         let mut tools = Tools {
             addresses: self.nodes().iter().map(NodeProcess::address).collect(),
             certificates: first.certificates.clone(),
+            archive_key: first.archive_key.clone(),
             last_volume: fs::read_to_string(&file).ok(),
         };
         tools.use_by_default(server)?;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -18,7 +19,7 @@ const FIRST_PORT: u16 = 61000;
 const BLOCK_PORTS: u16 = 100;
 /// A prime, so that port bases with a regular distance prefer different blocks.
 const BLOCKS: u16 = 43;
-/// The servers' account owns the authority and the nodes, so computes need another one.
+/// The servers' account owns the authority and the nodes, so computes without an account of their database need another one.
 const COMPUTE_USER: &str = "quorum-compute";
 
 /// Starts the supervisor and the gateway unless they run, and makes them the caller's defaults in `quorumctl`.
@@ -27,6 +28,7 @@ pub fn start(
     layout: &DeploymentLayout,
     record: Record,
     other: Option<(&str, &[NodeProcess])>,
+    archive_key: Option<&Path>,
 ) -> Result<Supervisor> {
     let last = last_port(layout);
     let mut supervisor = describe(layout, record, last.unwrap_or(FIRST_PORT), compute_account()?)?;
@@ -51,7 +53,8 @@ pub fn start(
                 Vec::from_iter(nodes.iter().map(NodeProcess::address)).join(",")
             )
         });
-        supervisor.start(flag.as_slice())?;
+        let key_flag = archive_key.map(|key| format!("--archive-key={}", key.display()));
+        supervisor.start(&Vec::from_iter(flag.into_iter().chain(key_flag)))?;
     }
     if supervisor.gateway().running_pid().is_none() {
         report::step("Starting the gateway");

@@ -1,5 +1,6 @@
 //! Runs `quorumctl` for the nodes of one region.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,7 @@ pub const VOLUME_FILE: &str = "volume";
 pub struct Tools {
     pub addresses: Vec<String>,
     pub certificates: Option<Certificates>,
+    pub archive_key: Option<PathBuf>,
     /// The content of [`VOLUME_FILE`].
     pub last_volume: Option<String>,
 }
@@ -37,6 +39,7 @@ impl Tools {
     pub fn quorumctl(&self, server: &Server) -> Command {
         let mut command = server.account.command(server.binaries.quorumctl());
         command.args(self.arguments());
+        command.envs(self.archive_key.iter().map(|key| ("PG_QUORUM_ARCHIVE_KEY", key)));
         command
     }
 

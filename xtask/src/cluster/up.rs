@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use deployment::{
-    Account, Binaries, Certificates, DeploymentLayout, NodeFlags, NodeProcess, Server, Settings, Signal,
-    Supervisor, capture, kill, six_nodes, start_embedded, uri_of_all, workspace_root,
+    Account, Binaries, Certificates, DeploymentLayout, FIRST_DATABASE_USER, NodeFlags, NodeProcess, Server,
+    Settings, Signal, Supervisor, capture, kill, six_nodes, start_embedded, uri_of_all, workspace_root,
 };
 use types::PgMajor;
 
@@ -38,6 +38,9 @@ pub struct UpOptions {
     /// [default: none, or that of the existing deployment].
     #[arg(long, value_name = "DIR|URL")]
     archive: Option<String>,
+    /// Encrypt a new archive with this key [default: DIR/pki/archive.key for a bucket, none for a folder].
+    #[arg(long, value_name = "FILE|none", requires = "archive")]
+    archive_key: Option<PathBuf>,
     /// Also start this many read replicas, at the ports after the server's.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=i64::from(MOST_REPLICAS)))]
     replicas: u16,
@@ -92,6 +95,7 @@ pub fn up(options: &UpOptions) -> Result<()> {
         archive::set(
             &directory,
             wanted,
+            options.archive_key.as_deref(),
             &[nodes.as_slice(), &far_nodes].concat(),
             &account,
         )?;
@@ -100,6 +104,12 @@ pub fn up(options: &UpOptions) -> Result<()> {
         .as_ref()
         .map_or_else(NodeFlags::new, Certificates::node_flags);
     flags.extend(archive::current(&directory).map(|url| format!("--archive={url}")));
+    let archive_key = archive::key(&directory);
+    flags.extend(
+        archive_key
+            .iter()
+            .map(|key| format!("--archive-key={}", key.display())),
+    );
     start_nodes(&layout, &nodes, record, &flags, &binaries, &account)?;
     if let Some(second) = &second {
         start_nodes(&second.layout, &far_nodes, record, &flags, &binaries, &account)?;
@@ -111,6 +121,7 @@ pub fn up(options: &UpOptions) -> Result<()> {
     let tools = Tools {
         addresses: nodes.iter().map(NodeProcess::address).collect(),
         certificates,
+        archive_key: archive_key.clone(),
         last_volume: std::fs::read_to_string(directory.join(VOLUME_FILE)).ok(),
     };
     // This comes first, because the defaults may be those of an earlier deployment on the same ports.
@@ -127,7 +138,9 @@ pub fn up(options: &UpOptions) -> Result<()> {
         // The databases do not need these servers, whose volume may have been handed over to the supervisor.
         Err(error) => {
             return Err(
-                match service::has_run(&layout) && service::start(&layout, record, other_region).is_ok() {
+                match service::has_run(&layout)
+                    && service::start(&layout, record, other_region, archive_key.as_deref()).is_ok()
+                {
                     true => error
                         .context("the supervisor and its databases run, but the development server does not"),
                     false => error,
@@ -143,10 +156,16 @@ pub fn up(options: &UpOptions) -> Result<()> {
         None => "no server is the writer",
     })?;
     // The first region's supervisor starts after this one, and so remains the default.
-    let far_supervisor =
-        second.map(|second| service::start(&second.layout, second.record, Some(("1", &nodes))));
+    let far_supervisor = second.map(|second| {
+        service::start(
+            &second.layout,
+            second.record,
+            Some(("1", &nodes)),
+            archive_key.as_deref(),
+        )
+    });
     // This comes last, because a server creates its volume only on empty nodes.
-    let supervisor = service::start(&layout, record, other_region);
+    let supervisor = service::start(&layout, record, other_region, archive_key.as_deref());
     print_result(&layout, &tools, writer, &replicas)?;
     if let Ok(supervisor) = &supervisor {
         print_value("console_url", &supervisor.url());
@@ -335,6 +354,9 @@ fn start_servers(layout: &DeploymentLayout, tools: &Tools, servers: &[Server]) -
     if servers.len() > 1 {
         allow_following(primary)?;
     }
+    for server in servers.iter().filter(|server| server.exists()) {
+        add_setting(server, &refusing_databases())?;
+    }
     let mut stopped: Vec<&Server> = servers
         .iter()
         .filter(|server| server.postmaster().is_none())
@@ -395,12 +417,23 @@ fn conninfo(server: &Server) -> String {
 
 /// Gives the first server the setting with which it becomes a replica after a failover.
 fn allow_following(primary: &Server) -> Result<()> {
-    let setting = Settings::default().with("primary_conninfo", conninfo(primary));
-    let path = primary.pgdata.join("postgresql.conf");
+    add_setting(
+        primary,
+        &Settings::default().with("primary_conninfo", conninfo(primary)),
+    )
+}
+
+/// The servers ask for no password, and their account owns the authority.
+fn refusing_databases() -> Settings {
+    Settings::default().with("pg_quorum.max_client_uid", FIRST_DATABASE_USER - 1)
+}
+
+fn add_setting(server: &Server, setting: &Settings) -> Result<()> {
+    let path = server.pgdata.join("postgresql.conf");
     let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
     if !text.contains(&setting.to_conf()) {
-        primary.configure(&setting)?;
-        if let Some(postmaster) = primary.postmaster() {
+        server.configure(setting)?;
+        if let Some(postmaster) = server.postmaster() {
             kill(postmaster, Signal::HUP);
         }
     }
@@ -412,6 +445,7 @@ fn configure(layout: &DeploymentLayout, tools: &Tools, server: &Server) -> Resul
     let tls = tools.certificates.as_ref().map(Certificates::settings);
     let mut settings = Settings::local(server.port, &layout.sockets())
         .with_quorum(&tools.addresses)
+        .and(&refusing_databases())
         .and(&tls.unwrap_or_default());
     // A follower has a token of its own.
     let token = tools
@@ -456,6 +490,13 @@ fn print_result(
     print_value("volume", &volume.to_string());
     if let Some(url) = archive::current(&layout.root) {
         print_value("archive", &url);
+    }
+    if let Some(key) = &tools.archive_key {
+        print_value("archive_key", &key.display().to_string());
+        eprintln!(
+            "BACK UP {}: without it, nothing can be restored from the archive.",
+            key.display()
+        );
     }
     if let Some(certificates) = &tools.certificates {
         print_value("tls_ca", &certificates.authority().display().to_string());

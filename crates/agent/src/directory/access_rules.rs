@@ -1,13 +1,11 @@
 //! The rules that admit agent and replicas, in front of the user's. They are saved in the volume with the others, so they must be
 //! harmless on a server that is run by hand: none of them is `trust`.
 
-use pgdata::configuration::{COMPANION_ROLE, HBA, IDENT};
+use pgdata::configuration::{AGENT_MAP, AGENT_MARK, COMPANION_ROLE, HBA, IDENT, REPLICATION_ROLE};
 
-pub const REPLICATION_ROLE: &str = "quorum_replica";
 pub const DEFAULT_HBA: &str = "host all all all scram-sha-256\nhost replication all all scram-sha-256\n";
 /// The number of lines that the agent puts before the user's in [`HBA`].
 pub const OWN_HBA_LINES: usize = 3;
-const MARK: &str = "# added by quorum-agent";
 
 /// The two names under which the agent logs in.
 pub struct Login<'a> {
@@ -21,11 +19,11 @@ impl Login<'_> {
         let (account, superuser) = (quoted(self.account), quoted(self.superuser));
         let own = match file {
             HBA => format!(
-                "local all {superuser} peer map=quorum_agent {MARK}\n\
-                 host replication {REPLICATION_ROLE} all scram-sha-256 {MARK}\n\
-                 host all {COMPANION_ROLE} all scram-sha-256 {MARK}\n"
+                "local all {superuser} peer map={AGENT_MAP} {AGENT_MARK}\n\
+                 host replication {REPLICATION_ROLE} all scram-sha-256 {AGENT_MARK}\n\
+                 host all {COMPANION_ROLE} all scram-sha-256 {AGENT_MARK}\n"
             ),
-            _ => format!("quorum_agent {account} {superuser} {MARK}\n"),
+            _ => format!("{AGENT_MAP} {account} {superuser} {AGENT_MARK}\n"),
         };
         user_lines(text).fold(own, |all, line| all + line + "\n")
     }
@@ -38,7 +36,7 @@ fn quoted(name: &str) -> String {
 fn user_lines(text: &str) -> impl Iterator<Item = &str> {
     text.trim_start_matches('\u{feff}')
         .lines()
-        .filter(|line| !line.ends_with(MARK))
+        .filter(|line| !line.ends_with(AGENT_MARK))
 }
 
 /// Finds the mistakes that PostgreSQL's parser does not.

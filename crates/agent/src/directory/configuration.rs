@@ -13,14 +13,15 @@ use quorum::succession::STANDBY_LIMITS;
 
 use super::access_rules::{DEFAULT_HBA, Login};
 use super::sizing::NAPTIME;
+use super::usage::Disk;
 use super::{LOCAL_CONF, control_file, logged_limits, pgdata, sizing, write};
-use crate::messages::{Spec, StartAs};
+use crate::messages::{Setup, StartAs};
 use crate::protocol::Placement;
 
 /// The default of `min_wal_size`.
 const MIN_WAL_MB: u32 = 80;
 
-pub fn configure(spec: &Spec, role: StartAs, placement: &Placement) -> Result<Fallback> {
+pub fn configure(setup: &Setup, role: StartAs, placement: &Placement) -> Result<Fallback> {
     let before = ConfigurationState::load(pgdata())?;
     let (mut state, volume) = (before.clone(), before.proposal());
     if state.of_volume.as_ref() == Some(&volume) {
@@ -28,7 +29,7 @@ pub fn configure(spec: &Spec, role: StartAs, placement: &Placement) -> Result<Fa
         state.local.access.clone_from(&volume.access);
         state.settle();
     }
-    set_own_parameters(&mut state, &own_parameters(spec, role, placement, &volume)?)?;
+    set_own_parameters(&mut state, &own_parameters(setup, role, placement, &volume)?)?;
     // A start that was interrupted says nothing about its parameters.
     state.tried = None;
     if state != before {
@@ -40,7 +41,7 @@ pub fn configure(spec: &Spec, role: StartAs, placement: &Placement) -> Result<Fa
     )?;
     let login = Login {
         account: &placement.account,
-        superuser: &spec.superuser,
+        superuser: &setup.spec.superuser,
     };
     for (file, default) in [(HBA, DEFAULT_HBA), (IDENT, "")] {
         let text = volume.access.get(file).map_or(default, |access| &access.text);
@@ -86,12 +87,17 @@ fn lines(parameters: &Parameters) -> String {
 }
 
 fn own_parameters(
-    spec: &Spec,
+    Setup { spec, isolation }: &Setup,
     role: StartAs,
     placement: &Placement,
     volume: &Configuration,
 ) -> Result<Parameters> {
     let (mut own, chosen) = (placement.parameters.clone(), volume.effective());
+    if let Some(bytes) = Disk::of_home()?.budget(isolation.disk_budget) {
+        let megabytes = (bytes >> 20).min(i32::MAX as u64);
+        own.entry("max_slot_wal_keep_size".to_owned())
+            .or_insert(format!("{megabytes}MB"));
+    }
     own.retain(|name, _| !is_local_parameter(name) && !chosen.contains_key(name));
     own.extend(sizing::parameters(&spec.policy, volume));
     let limits = match role {

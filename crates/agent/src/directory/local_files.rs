@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::{ClientConfig, Timeouts, Transport};
-use pgdata::configuration::{COMPANION_ROLE, is_local_parameter, line};
+use pgdata::configuration::{COMPANION_ROLE, REPLICATION_ROLE, is_local_parameter, line};
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 use tls::{Tls, TlsFiles};
 use token::TokenFile;
 use types::VolumeId;
 
-use super::access_rules::REPLICATION_ROLE;
 use super::write;
-use crate::messages::Spec;
+use crate::messages::{DirectClients, Setup, Spec};
 use crate::protocol::Placement;
 
 pub const LOCAL_CONF: &str = "compute.conf";
@@ -30,7 +29,7 @@ const PASSWORD: &str = "pgpass";
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Writes the files that have changed. A running server needs a reload afterwards.
-pub fn write_local_files(spec: &Spec, placement: &Placement) -> Result<()> {
+pub fn write_local_files(Setup { spec, isolation }: &Setup, placement: &Placement) -> Result<()> {
     let credentials = &spec.credentials;
     let joined = |pair: &api::KeyPair| format!("{}\n{}", pair.certificate, pair.key);
     write(SERVER_PAIR, &joined(&credentials.server))?;
@@ -49,7 +48,7 @@ pub fn write_local_files(spec: &Spec, placement: &Placement) -> Result<()> {
         write(TOKEN, token)?;
     }
     write(NODES, &serde_json::to_string(&Nodes::of(spec))?)?;
-    write(LOCAL_CONF, &settings(spec, placement))
+    write(LOCAL_CONF, &settings(spec, isolation.direct_clients, placement))
 }
 
 /// Returns the files for connections to the nodes, by the stems of their parameters.
@@ -65,7 +64,16 @@ fn node_files(spec: &Spec) -> Vec<(&'static str, &'static str)> {
     files
 }
 
-fn settings(spec: &Spec, placement: &Placement) -> String {
+fn settings(spec: &Spec, direct_clients: DirectClients, placement: &Placement) -> String {
+    let allowed = &spec.policy.allowed_networks;
+    let direct_clients = match direct_clients {
+        DirectClients::Refused => "none".to_owned(),
+        DirectClients::FromAllowedNetworks if !allowed.is_empty() => {
+            let networks = allowed.iter().flat_map(|text| api::parse_network(text));
+            Vec::from_iter(networks.map(|network| network.to_string())).join(",")
+        }
+        DirectClients::FromAllowedNetworks | DirectClients::All => "all".to_owned(),
+    };
     let ignored_roles = Vec::from_iter(
         spec.policy
             .ignored_roles
@@ -89,6 +97,7 @@ fn settings(spec: &Spec, placement: &Placement) -> String {
         ("wal_retrieve_retry_interval", "1s"),
         ("pg_quorum.agent_role", &spec.superuser),
         ("pg_quorum.companion_login", "on"),
+        ("pg_quorum.direct_clients", &direct_clients),
         ("pg_quorum.forward_conninfo", &login),
         ("pg_quorum.hibernate_cache", "on"),
         ("pg_quorum.nodes", &spec.credentials.nodes.join(",")),

@@ -4,6 +4,7 @@
 //! * `local_files`: keys, and the settings that describe this machine
 //! * `configuration`: the files of the data directory that are written before each start
 //! * `sizing`: the parameters that follow the policy
+//! * `usage`: the files that count for the disk budget
 //! * `access_rules`: the rules that admit agent and replicas
 
 pub mod access_rules;
@@ -11,6 +12,7 @@ mod configuration;
 mod create;
 mod local_files;
 pub mod sizing;
+pub mod usage;
 
 use std::path::Path;
 

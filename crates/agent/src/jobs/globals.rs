@@ -1,13 +1,12 @@
 //! Copies roles and a database's properties, by the scripts of `pg_dumpall` and `pg_restore`.
 
 use anyhow::{Context, Result};
-use pgdata::configuration::COMPANION_ROLE;
+use pgdata::configuration::{COMPANION_ROLE, REPLICATION_ROLE};
 use postgres_protocol::escape::escape_identifier;
 
 use super::programs::{Database, some_of};
 use super::runner::{Work, path};
 use super::source::Facts;
-use crate::directory::access_rules::REPLICATION_ROLE;
 use crate::messages::APP;
 
 const RIGHTS: [&str; 3] = ["SUPERUSER", "REPLICATION", "BYPASSRLS"];

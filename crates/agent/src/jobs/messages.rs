@@ -54,6 +54,8 @@ pub enum Job {
     Check,
     /// Makes the role of the URI a superuser again.
     RestoreRights,
+    /// Sets the password of the role `owner`, and creates it if it is missing.
+    SetOwner(Password),
 }
 
 /// A database of another server.
@@ -83,6 +85,11 @@ pub struct Upgrade {
 }
 
 impl Job {
+    /// Whether a writer that serves clients gets it, and runs it again each time.
+    pub fn is_brief(&self) -> bool {
+        matches!(self, Job::RestoreRights | Job::SetOwner(_))
+    }
+
     /// Whether it is the same work, perhaps with renewed credentials.
     pub(super) fn is_same(&self, other: &Job) -> bool {
         match (self, other) {

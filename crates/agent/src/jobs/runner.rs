@@ -101,6 +101,7 @@ impl Work {
             Job::Upgrade(upgrade) => upgrade::run(self, upgrade).await,
             Job::Check => self.check().await,
             Job::RestoreRights => globals::restore_rights(self).await,
+            Job::SetOwner(password) => crate::server::set_owner(&self.status, &password.0).await,
         }
     }
 
@@ -139,11 +140,10 @@ impl Runner {
             Running { job, work, task }
         });
         let state = running.work.state.lock().clone();
-        // A writer that serves clients gets this job at each change of the password.
         let is_over = state
             .outcome
             .as_ref()
-            .is_some_and(|it| it.is_err() || running.job == Job::RestoreRights);
+            .is_some_and(|it| it.is_err() || running.job.is_brief());
         current.take_if(|_| is_over);
         state
     }

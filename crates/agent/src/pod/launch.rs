@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 use tls::TlsFiles;
 
-use crate::messages::{Spec, StartAs};
+use crate::messages::{Setup, StartAs};
 use crate::protocol::Placement;
 
 pub const POSTGRES_PORT: u16 = 5432;
@@ -18,7 +18,7 @@ pub const LAUNCH_VARIABLE: &str = "QUORUM_AGENT_LAUNCH";
 pub const ADDRESS_VARIABLE: &str = "QUORUM_AGENT_POD_IP";
 pub const UID_VARIABLE: &str = "QUORUM_AGENT_POD_UID";
 
-/// The mount of the database's Secret, and its files: a [`Spec`], the operator's authority, and a certificate with its key.
+/// The mount of the database's Secret, and its files: a [`Spec`](crate::messages::Spec), the operator's authority, and a certificate with its key.
 pub const SECRET_DIRECTORY: &str = "/etc/pg-quorum";
 pub const SPEC_FILE: &str = "spec.json";
 pub const AUTHORITY_FILE: &str = "ca.pem";
@@ -48,16 +48,15 @@ pub(super) fn tls_files() -> TlsFiles {
     }
 }
 
-pub(super) fn read() -> Result<(Spec, StartAs, Placement)> {
+pub(super) fn read() -> Result<(Setup, StartAs, Placement)> {
     let launch: Launch = serde_json::from_str(&variable(LAUNCH_VARIABLE)?).context(LAUNCH_VARIABLE)?;
     let path = Path::new(SECRET_DIRECTORY).join(SPEC_FILE);
     let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-    let spec = Spec {
-        name: launch.name,
-        failover_priority: launch.failover_priority,
-        // The parser's error might quote a secret.
-        ..serde_json::from_slice(&bytes).map_err(|_| anyhow!("{} is invalid", path.display()))?
-    };
+    // The parser's error might quote a secret.
+    let mut setup: Setup =
+        serde_json::from_slice(&bytes).map_err(|_| anyhow!("{} is invalid", path.display()))?;
+    let spec = &mut setup.spec;
+    (spec.name, spec.failover_priority) = (launch.name, launch.failover_priority);
     let bin_directory = PathBuf::from(format!("/usr/lib/postgresql/{}/bin", spec.postgres));
     ensure!(
         bin_directory.join("postgres").exists(),
@@ -74,7 +73,7 @@ pub(super) fn read() -> Result<(Spec, StartAs, Placement)> {
         cpu_groups: None,
         parameters: launch.parameters,
     };
-    Ok((spec, launch.role, placement))
+    Ok((setup, launch.role, placement))
 }
 
 fn account() -> Result<String> {

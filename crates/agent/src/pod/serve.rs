@@ -10,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use super::launch::{self, AGENT_PORT, UID_VARIABLE};
-use super::wire::{Addressed, PodRequest, receive, send};
+use super::wire::{Addressed, PodRequest, PodSetup, receive, send};
 use crate::messages::Phase;
 use crate::requests::{Handler, Incoming, REQUEST_TIMEOUT};
 use crate::status::Status;
@@ -25,12 +25,12 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pod lacks a variable, a file or a program.
 pub async fn serve() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let (spec, role, placement) = launch::read()?;
+    let (setup, role, placement) = launch::read()?;
     let (uid, tls) = (launch::variable(UID_VARIABLE)?, Tls::load(launch::tls_files())?);
     let listener = TcpListener::bind((placement.host.as_str(), AGENT_PORT))
         .await
         .with_context(|| format!("cannot listen on {}", placement.host))?;
-    let mut status = Status::new(spec, placement);
+    let mut status = Status::new(setup, placement);
     status.log.copies_to_stdout = true;
     let cores = std::thread::available_parallelism().ok();
     status.update(|report| report.cores = cores.map(|cores| cores.get() as u32));
@@ -73,6 +73,7 @@ async fn exchange(connection: &mut Connection, uid: &str, handler: &Handler) -> 
     match request {
         _ if pod_uid != uid => Err(io::Error::other("the request is for another pod")),
         Incoming::Job(request) => send(connection, &crate::jobs::reply(&handler.status, request).await).await,
+        Incoming::Setup(PodSetup::Compute(request)) => send(connection, &handler.set_up(request)).await,
         Incoming::Other(PodRequest::Compute(request)) => {
             send(connection, &handler.reply(*request).await).await
         }

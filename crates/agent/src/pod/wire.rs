@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::protocol::{MAX_MESSAGE_BYTES, Request, decode};
+use crate::protocol::{MAX_MESSAGE_BYTES, Request, SetupRequest, decode};
 
 /// The agent of another pod closes the connection.
 #[derive(Serialize, Deserialize)]
@@ -31,6 +31,13 @@ pub enum PodRequest {
     Compute(Box<Request>),
     /// Answered with at most this many of the log's last lines.
     Log(usize),
+}
+
+/// A [`PodRequest`] with a [`SetupRequest`].
+#[doc(hidden)]
+#[derive(Serialize, Deserialize)]
+pub enum PodSetup {
+    Compute(SetupRequest),
 }
 
 /// # Errors

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use api::{Activity, AwakeReason, Policy};
+use pgdata::configuration::REPLICATION_ROLE;
 use postgres_protocol::escape::escape_literal;
 use tokio::time::timeout;
 
 use super::session::{Clients, Session};
 use crate::cache::databases_with_unlogged_rows;
-use crate::directory::access_rules::REPLICATION_ROLE;
 use crate::status::{MAX_SILENCE, Status};
 
 const MAX_REASONS: usize = 20;

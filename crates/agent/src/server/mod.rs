@@ -5,10 +5,12 @@
 //! * `monitor`: keeps the report current, and carries out orders
 //! * `awake`: the activities that keep a database awake
 //! * `limits`: the CPU quota and the memory of each process
+//! * `disk_budget`: the space for temporary files and unlogged tables
 //! * `roles`, `settings`: changes on the writer
 //! * `pending`: parameters that await a restart
 
 mod awake;
+mod disk_budget;
 pub mod limits;
 mod monitor;
 mod pending;
@@ -19,3 +21,4 @@ mod settings;
 
 pub use monitor::{Job, Monitor, Task};
 pub use postmaster::{Postmaster, Startup};
+pub use roles::set_owner;

@@ -15,12 +15,13 @@ use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
 use super::awake::{Activities, WORKERS};
+use super::disk_budget::Budget;
 use super::limits::{self, Limits};
 use super::pending::pending_restart;
 use super::session::{Clients, Session, sql_state};
 use super::{roles, settings};
 use crate::directory::{logged_limits, pgdata, sizing, update_naptime};
-use crate::messages::{Alteration, Phase, Spec, StandbyLimits};
+use crate::messages::{Alteration, Phase, Setup, StandbyLimits};
 use crate::process::{self, Process};
 use crate::status::{MAX_SILENCE, Status};
 
@@ -52,7 +53,7 @@ pub struct Job {
 /// Outlasts the sessions, which end with each change of the server's role.
 pub struct Monitor<'a> {
     status: &'a Status,
-    changes: watch::Receiver<Spec>,
+    changes: watch::Receiver<Setup>,
     observer: Option<Observer<'a>>,
 }
 
@@ -60,7 +61,7 @@ impl<'a> Monitor<'a> {
     pub fn new(status: &'a Status) -> Monitor<'a> {
         Monitor {
             status,
-            changes: status.spec.subscribe(),
+            changes: status.setup.subscribe(),
             observer: None,
         }
     }
@@ -123,6 +124,7 @@ struct Observer<'a> {
     backend: u32,
     shared_buffers_bytes: u64,
     imposed: Option<Limits>,
+    disk_budget: Budget,
     activities: Activities,
     activities_due: Instant,
     settings_due: Instant,
@@ -150,6 +152,7 @@ impl<'a> Observer<'a> {
             session,
             shared_buffers_bytes: buffers * types::BLOCK_SIZE as u64,
             imposed: None,
+            disk_budget: Budget::new(),
             activities: Activities::new(),
             activities_due: Instant::now(),
             settings_due: Instant::now(),
@@ -165,7 +168,7 @@ impl<'a> Observer<'a> {
     async fn run(
         &mut self,
         jobs: &mut mpsc::Receiver<Job>,
-        changes: &mut watch::Receiver<Spec>,
+        changes: &mut watch::Receiver<Setup>,
     ) -> Result<Infallible> {
         loop {
             tokio::select! {
@@ -173,7 +176,7 @@ impl<'a> Observer<'a> {
                 () = sleep(TICK) => self.tick().await?,
                 Ok(()) = changes.changed() => {
                     process::signal(self.postmaster, Signal::HUP);
-                    self.settings_due = Instant::now();
+                    (self.settings_due, self.disk_budget) = (Instant::now(), Budget::new());
                     self.tick().await?;
                 }
                 Some(job) = jobs.recv() => {
@@ -192,6 +195,12 @@ impl<'a> Observer<'a> {
             let outcome = self.check_settings(&clients).await;
             self.warn_of("cannot check settings and roles", outcome);
         }
+        let outcome = self
+            .disk_budget
+            .enforce(&self.session, self.status, self.postmaster)
+            .await;
+        self.warn_of("the disk budget is not enforced", outcome);
+        self.set_warnings("disk", Vec::from_iter(self.disk_budget.warning.clone()));
         if now >= self.activities_due {
             self.activities_due = now + ACTIVITY_INTERVAL;
             self.status

@@ -1,13 +1,15 @@
 //! The roles that the supervisor manages. The server gets SCRAM verifiers, never passwords.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use api::Problem;
-use pgdata::configuration::COMPANION_ROLE;
+use pgdata::configuration::{COMPANION_ROLE, REPLICATION_ROLE};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::{md5, scram_sha_256};
+use types::PgMajor;
 
 use super::session::Session;
-use crate::directory::access_rules::REPLICATION_ROLE;
+use crate::messages::{APP, OWNER};
+use crate::status::Status;
 
 pub async fn set_password(session: &Session, role: &str, password: &str, create: bool) -> Result<()> {
     let (identifier, literal) = (escape_identifier(role), escape_literal(role));
@@ -45,6 +47,35 @@ pub async fn set_password(session: &Session, role: &str, password: &str, create:
             .await?;
     }
     Ok(())
+}
+
+/// Sets the password of the role [`OWNER`]. A new one takes the database [`APP`] over from its superuser.
+pub async fn set_owner(status: &Status, password: &str) -> Result<()> {
+    let session = Session::open(status, "postgres").await?;
+    let verifier = escape_literal(&scram_sha_256(password.as_bytes()));
+    let login = format!("LOGIN PASSWORD {verifier} VALID UNTIL 'infinity'");
+    let existing = format!("SELECT 1 FROM pg_authid WHERE rolname = '{OWNER}'");
+    if session.first(&existing).await?.is_some() {
+        return session.execute(&format!("ALTER ROLE {OWNER} {login}")).await;
+    }
+    let database = format!(
+        "SELECT rolsuper FROM pg_database JOIN pg_authid a ON a.oid = datdba WHERE datname = '{APP}'"
+    );
+    let Some(belongs_to_superuser) = session.first(&database).await? else {
+        let message =
+            format!("the role {OWNER} needs the database {APP}: first run reset-password without --owner");
+        bail!(Problem::conflict(message));
+    };
+    // Before 16, this right lets a role make itself a member of `pg_execute_server_program`.
+    let rights = match status.spec().postgres >= PgMajor::V16 {
+        true => "CREATEDB CREATEROLE",
+        false => "CREATEDB",
+    };
+    let mut commands = format!("CREATE ROLE {OWNER} {rights} {login};");
+    if belongs_to_superuser == "t" {
+        commands += &format!("ALTER DATABASE {APP} OWNER TO {OWNER}");
+    }
+    session.execute(&commands).await
 }
 
 /// Creates or repairs the roles with which replicas stream and forward writes. A branch has them with the password of its original.

@@ -71,8 +71,12 @@ impl Database {
         }
     }
 
+    pub fn clients(&self) -> usize {
+        self.users.get() + self.ignored.get()
+    }
+
     pub(super) fn has_clients(&self) -> bool {
-        self.users.get() + self.ignored.get() > 0
+        self.clients() > 0
     }
 
     /// Whether the view is older than it is with regular polls.

@@ -27,6 +27,8 @@ const SAVE_PAUSE: Duration = Duration::from_secs(10);
 pub struct Routes {
     pub store: Store,
     supervisor: api::Client,
+    /// By which the supervisor tells gateways apart. It needs no escaping in a URL.
+    name: String,
     table: watch::Sender<Option<Arc<Table>>>,
     last_fetch: watch::Sender<Fetch>,
     demand: Notify,
@@ -39,7 +41,10 @@ struct Fetch {
 
 impl Routes {
     /// Begins with the routes in the data directory.
-    pub fn open(directory: &Path, supervisor: api::Client) -> Result<Routes> {
+    pub fn open(directory: &Path, supervisor: api::Client, listen: &str) -> Result<Routes> {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let mut name = format!("{host}:{}", listen.rsplit(':').next().unwrap_or_default());
+        name.retain(|it| it.is_ascii_alphanumeric() || "-.:".contains(it));
         let store = Store::open(directory)
             .with_context(|| format!("could not use the data directory {}", directory.display()))?;
         let saved = store.load().unwrap_or_else(|error| {
@@ -49,6 +54,7 @@ impl Routes {
         Ok(Routes {
             store,
             supervisor,
+            name,
             table: watch::Sender::new(saved.map(Arc::new)),
             last_fetch: watch::Sender::new(Fetch {
                 asked_at: Instant::now(),
@@ -125,7 +131,10 @@ impl Routes {
 
     async fn fetch(&self, known: Option<&str>) -> Result<()> {
         let (path, limit) = match known {
-            Some(version) => (format!("/v1/gateway/routes?known={version}"), LONG_POLL_TIMEOUT),
+            Some(version) => (
+                format!("/v1/gateway/routes?gateway={}&known={version}", self.name),
+                LONG_POLL_TIMEOUT,
+            ),
             None => ("/v1/gateway/routes".to_owned(), FETCH_TIMEOUT),
         };
         let answer = timeout(limit, self.supervisor.call(api::Method::GET, &path)).await;

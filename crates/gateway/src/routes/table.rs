@@ -14,6 +14,8 @@ use types::VolumeId;
 use crate::encryption::{certified_key, verifying_connector};
 use crate::protocol::{Refusal, sqlstate};
 
+/// Its password is on every compute, and its access rule precedes those of the users.
+const REPLICATION_ROLE: &[u8] = b"quorum_replica";
 const NAMING_HINT: &str =
     "Connect as ROLE.NAME, or as ROLE.NAME-ro for a reader. \"quorumctl database list\" shows the names.";
 
@@ -89,7 +91,7 @@ impl Route {
             let message = format!("database \"{name}\" does not allow connections from {address}");
             return Err(
                 Refusal::new(sqlstate::INVALID_AUTHORIZATION, message).with_hint(format!(
-                    "Add the network with \"quorumctl database set {name} --allow\"."
+                    "Name this network and all others in \"quorumctl database set {name} --allow\"."
                 )),
             );
         }
@@ -123,6 +125,10 @@ impl Table {
             certificate,
             routes,
         })
+    }
+
+    pub fn has_several(&self) -> bool {
+        self.routes.len() > 1
     }
 
     pub fn route_of(&self, volume: VolumeId) -> Option<&Route> {
@@ -161,6 +167,10 @@ impl Table {
             Refusal::new(code, message).with_hint(NAMING_HINT)
         })?;
         route.admit(request.address)?;
+        if route.is_managed && role == REPLICATION_ROLE {
+            let message = "this role is reserved for the database's replicas";
+            return Err(Refusal::new(sqlstate::INVALID_AUTHORIZATION, message));
+        }
         Ok(Destination {
             route: Arc::clone(route),
             role: role.to_vec(),

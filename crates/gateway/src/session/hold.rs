@@ -9,7 +9,7 @@ use super::Gateway;
 use super::backend::{Backend, Failure, Login};
 use super::frontend::Origin;
 use crate::databases::{Database, Server, View, Visit};
-use crate::limits::Slot;
+use crate::limits::{Slot, is_fair_share};
 use crate::protocol::{Refusal, Startup, sqlstate};
 use crate::routes::{Destination, Request};
 
@@ -58,10 +58,25 @@ pub async fn place(
             "the gateway answers pg_isready itself",
         ));
     }
+    let visit = gateway.databases.visit(&destination);
+    let free = gateway
+        .limits
+        .max_connections
+        .saturating_sub(gateway.connections.get());
+    if !is_fair_share(visit.database.clients(), free)
+        && gateway.routes.table().is_some_and(|it| it.has_several())
+    {
+        let message = format!(
+            "database \"{}\" has its share of the gateway's connections",
+            visit.database.name
+        );
+        return Err(Refusal::new(sqlstate::TOO_MANY_CONNECTIONS, message)
+            .with_hint("Close some, or raise the gateway's --max-connections."));
+    }
     let mut hold = Hold {
         gateway,
         began: Instant::now(),
-        visit: gateway.databases.visit(&destination),
+        visit,
         slot: None,
         last_failure: None,
         mismatch_since: None,

@@ -96,7 +96,7 @@ impl Upgrade {
     }
 
     /// Upgrades into an empty volume that the caller has created beside the old one, which must be at rest. Only the catalogs are
-    /// copied, and no files are kept.
+    /// copied, and no files are kept. The caller sets the quota.
     pub async fn fill(&self) -> Result<Effort> {
         let workspace = Workspace::claim(&self.directory.pgdata, None)?;
         self.stop_and_copy(&workspace, None, Extent::Catalogs).await
@@ -171,7 +171,7 @@ impl Upgrade {
         self.save_configuration()
             .await
             .context("could not save the settings in the new volume")?;
-        if let Some(quota) = locate_volume(&self.old).await?.quota() {
+        if let (Extent::Whole, Some(quota)) = (extent, locate_volume(&self.old).await?.quota()) {
             set_quota(&self.new_config(), Some(quota.limit_bytes))
                 .await
                 .context("could not set the quota of the new volume")?;

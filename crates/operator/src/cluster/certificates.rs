@@ -15,7 +15,7 @@ use ring::digest::{SHA256, digest};
 use tls::{Tls, TlsFiles};
 
 use super::Options;
-use super::keys::{AUTHORITY_DIR, KEYS_DIR};
+use super::keys::{ARCHIVE_KEY, AUTHORITY_DIR, KEYS_DIR};
 use super::objects::{ADMIN_SECRET, Entries, GATEWAY_SECRET, NODE_SECRET, pod_name, secret};
 
 /// Annotations of the nodes' Secret: seconds since 1970, and a digest of its content and of all that it was made from.
@@ -96,6 +96,11 @@ impl Certificates {
     /// would then stay connected to the wrong one.
     fn node_secret(&self) -> Result<Secret> {
         let mut entries = self.copy(AUTHORITY_DIR, ["ca.pem", "token.pub"]);
+        entries.extend(
+            self.keys
+                .get(ARCHIVE_KEY)
+                .map(|key| ("archive.key".to_owned(), key.clone())),
+        );
         for address in &self.options.nodes {
             let (host, _) = address
                 .rsplit_once(':')

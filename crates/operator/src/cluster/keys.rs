@@ -30,6 +30,9 @@ const IRREPLACEABLE: [&str; 7] = [
 ];
 /// A missing one is created again.
 const TOKENS: [&str; 2] = ["supervisor.admin.token", "supervisor.gateway.token"];
+pub const ARCHIVE_KEY: &str = "nodes.archive.key";
+/// The keys of releases up to 0.2.0 lack these, and never get them.
+const OPTIONAL: [&str; 2] = ["supervisor.strict-defaults", ARCHIVE_KEY];
 
 /// Returns the keys, which are created unless there are traces of earlier ones.
 pub async fn load_or_create(
@@ -73,7 +76,8 @@ pub fn unpack(entries: &Entries, directory: &Path) -> Result<()> {
             .mode(0o700)
             .create(directory.join(name))?;
     }
-    for entry in IRREPLACEABLE.into_iter().chain(TOKENS) {
+    let optional = OPTIONAL.into_iter().filter(|entry| entries.contains_key(*entry));
+    for entry in IRREPLACEABLE.into_iter().chain(TOKENS).chain(optional) {
         pgdata::write_atomically(&path(directory, entry), &entries[entry].0)?;
     }
     Ok(())
@@ -116,7 +120,9 @@ fn complete(entries: &mut Entries, scratch: &Path) -> Result<bool> {
         return Ok(false);
     }
     for (entry, content) in generate(scratch)? {
-        entries.entry(entry).or_insert(content);
+        if TOKENS.contains(&&*entry) {
+            entries.entry(entry).or_insert(content);
+        }
     }
     Ok(true)
 }
@@ -127,6 +133,7 @@ fn generate(scratch: &Path) -> Result<Entries> {
         tempfile::tempdir_in(scratch).with_context(|| format!("cannot write to {}", scratch.display()))?;
     let directory = temporary.path();
     operations::authority::init(&directory.join(AUTHORITY_DIR))?;
+    operations::authority::create_archive_key(&directory.join(AUTHORITY_DIR))?;
     Keys::open(keys::Options {
         directory: directory.join(KEYS_DIR),
         data_dir: directory.to_owned(),
@@ -137,7 +144,12 @@ fn generate(scratch: &Path) -> Result<Entries> {
         token_lifetime: Duration::from_hours(1),
     })?;
     let read = |entry: &str| Ok((entry.to_owned(), ByteString(fs::read(path(directory, entry))?)));
-    IRREPLACEABLE.into_iter().chain(TOKENS).map(read).collect()
+    IRREPLACEABLE
+        .into_iter()
+        .chain(TOKENS)
+        .chain(OPTIONAL)
+        .map(read)
+        .collect()
 }
 
 #[cfg(test)]
@@ -159,6 +171,10 @@ mod tests {
                 .filter(|entry| entries[*entry] != original[*entry]),
         );
         assert_eq!(changed, ["supervisor.admin.token"]);
+
+        entries.retain(|entry, _| !OPTIONAL.contains(&&**entry) && !TOKENS.contains(&&**entry));
+        assert!(complete(&mut entries, scratch.path()).unwrap());
+        assert_eq!(entries.len() + OPTIONAL.len(), original.len());
 
         entries.remove("supervisor.secret");
         let error = complete(&mut entries, scratch.path()).unwrap_err();

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use agent::messages::Spec;
+use agent::messages::Setup;
 use agent::pod::launch::{AGENT_PORT, AUTHORITY_FILE, PAIR_FILE, SPEC_FILE};
 use anyhow::Result;
 use k8s_openapi::ByteString;
@@ -55,8 +55,8 @@ impl Agents {
     }
 
     /// Returns the content of the Secret with which a database's pods start.
-    pub fn secret_files(&self, spec: &Spec) -> Result<BTreeMap<String, ByteString>> {
-        let hosts = &[server_name(spec.volume)];
+    pub fn secret_files(&self, setup: &Setup) -> Result<BTreeMap<String, ByteString>> {
+        let hosts = &[server_name(setup.spec.volume)];
         let Issued { certificate, key } = sign_certificate(
             &self.keys_dir,
             "agent",
@@ -64,7 +64,7 @@ impl Agents {
             CERTIFICATE_LIFETIME,
         )?;
         let files = [
-            (SPEC_FILE, serde_json::to_vec(spec)?),
+            (SPEC_FILE, serde_json::to_vec(setup)?),
             (AUTHORITY_FILE, self.authority.clone()),
             (PAIR_FILE, format!("{certificate}\n{key}").into_bytes()),
         ];

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use agent::messages::{Phase, Report, Spec};
+use agent::messages::{Phase, Report, Setup};
 use agent::pod::launch::POSTGRES_PORT;
-use agent::pod::wire::{Addressed, PodRequest, receive, send};
-use agent::protocol::{Reply, Request};
+use agent::pod::wire::{Addressed, PodRequest, PodSetup, receive, send};
+use agent::protocol::{Reply, Request, SetupRequest};
 use api::Problem;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -54,8 +54,8 @@ struct Seen {
     silent_since: Option<Instant>,
     poll_failure: Option<Problem>,
     /// `None` in an adopted pod, until the supervisor has configured it.
-    spec: Option<Spec>,
-    has_agent_spec: bool,
+    setup: Option<Setup>,
+    has_agent_setup: bool,
     gauge: Gauge,
     is_resize_due: bool,
     resize_failure: Option<Problem>,
@@ -75,8 +75,8 @@ impl Compute {
                 report: Report::default(),
                 silent_since: None,
                 poll_failure: None,
-                spec: None,
-                has_agent_spec: false,
+                setup: None,
+                has_agent_setup: false,
                 gauge: Gauge::default(),
                 is_resize_due: false,
                 resize_failure: None,
@@ -117,17 +117,22 @@ impl Compute {
     }
 
     /// The next poll delivers it.
-    pub fn set_spec(&self, spec: &Spec) {
+    pub fn set_setup(&self, setup: &Setup) {
         let mut seen = self.seen.lock();
-        seen.is_resize_due |= seen.spec.as_ref().is_some_and(|old| old.policy != spec.policy);
-        (seen.spec, seen.has_agent_spec) = (Some(spec.clone()), false);
+        if seen.setup.as_ref() != Some(setup) {
+            seen.is_resize_due |= seen
+                .setup
+                .as_ref()
+                .is_some_and(|old| old.spec.policy != setup.spec.policy);
+            (seen.setup, seen.has_agent_setup) = (Some(setup.clone()), false);
+        }
     }
 
     pub fn is_outdated(&self, manifests: &Manifests) -> bool {
         let (has_started, seen) = (self.has_started(), self.seen.lock());
-        seen.spec
+        seen.setup
             .as_ref()
-            .is_some_and(|spec| manifests.is_outdated(&seen.pod, spec, has_started))
+            .is_some_and(|setup| manifests.is_outdated(&seen.pod, &setup.spec, has_started))
     }
 
     /// Returns the agent's last report, with the facts that only Kubernetes and the driver know.
@@ -197,18 +202,18 @@ impl Compute {
 
     async fn poll(&self, agents: &Agents) -> Result<(), Problem> {
         self.call(agents, Request::Report, MAX_SILENCE).await?;
-        if let Some(spec) = self.undelivered_spec() {
-            self.call(agents, Request::Configure(Box::new(spec.clone())), MAX_SILENCE)
-                .await?;
+        if let Some(setup) = self.undelivered_setup() {
+            let request = PodSetup::Compute(SetupRequest::Configure(Box::new(setup.clone())));
+            self.exchange::<Reply>(agents, request, MAX_SILENCE).await??;
             let mut seen = self.seen.lock();
-            seen.has_agent_spec = seen.spec == Some(spec);
+            seen.has_agent_setup = seen.setup == Some(setup);
         }
         Ok(())
     }
 
-    fn undelivered_spec(&self) -> Option<Spec> {
+    pub fn undelivered_setup(&self) -> Option<Setup> {
         let seen = self.seen.lock();
-        seen.spec.as_ref().filter(|_| !seen.has_agent_spec).cloned()
+        seen.setup.as_ref().filter(|_| !seen.has_agent_setup).cloned()
     }
 
     pub async fn call(&self, agents: &Agents, request: Request, limit: Duration) -> Reply {
@@ -266,7 +271,7 @@ impl Compute {
         let has_measured = seen.gauge.record(Instant::now(), report, interval);
         let has_new_policy = std::mem::take(&mut seen.is_resize_due);
         if (has_measured || has_new_policy)
-            && let (Some(spec), Some(current)) = (&seen.spec, Resources::of(&seen.pod))
+            && let (Some(Setup { spec, .. }), Some(current)) = (&seen.setup, Resources::of(&seen.pod))
         {
             let used = seen.gauge.consumption(current);
             let wanted = current.following(used, &spec.policy, options.compute_cpu_limit);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use agent::jobs::messages::{JobReply, JobRequest};
-use agent::messages::{Alteration, Order, Phase, Report, Spec, StartAs};
+use agent::messages::{Alteration, Order, Phase, Report, Setup, Spec, StartAs};
 use agent::protocol::{ALTER_TIMEOUT, ORDER_TIMEOUT, Request};
 use anyhow::Context;
 use api::{Logs, Problem};
@@ -195,6 +195,11 @@ impl Driver for Pods {
     }
 
     async fn start(&self, slot: Slot, spec: &Spec, role: StartAs) -> Result<(), Problem> {
+        self.start_with(slot, &spec.clone().into(), role).await
+    }
+
+    async fn start_with(&self, slot: Slot, setup: &Setup, role: StartAs) -> Result<(), Problem> {
+        let spec = &setup.spec;
         if self.compute(spec.volume, slot).is_ok() {
             return Err(Problem::conflict(format!("compute {} exists", spec.name)));
         }
@@ -202,21 +207,27 @@ impl Driver for Pods {
             .manifests
             .pod(slot, spec, role, &self.machines_to_avoid())
             .map_err(Problem::unavailable)?;
-        let files = self.agents.secret_files(spec).map_err(Problem::unavailable)?;
+        let files = self.agents.secret_files(setup).map_err(Problem::unavailable)?;
         let created = self.api.create(pod, spec.volume, files).await?;
         let compute = self.inventory.lock().add(&created);
         compute
             .ok_or_else(|| Problem::unavailable("the new pod lacks its labels"))?
-            .set_spec(spec);
+            .set_setup(setup);
         Ok(())
     }
 
-    /// An agent that does not answer gets the change when it does.
     async fn configure(&self, slot: Slot, spec: &Spec) -> Result<(), Problem> {
-        let compute = self.compute(spec.volume, slot)?;
-        compute.set_spec(spec);
+        self.configure_with(slot, &spec.clone().into()).await
+    }
+
+    async fn configure_with(&self, slot: Slot, setup: &Setup) -> Result<(), Problem> {
+        let compute = self.compute(setup.spec.volume, slot)?;
+        compute.set_setup(setup);
         compute.refresh(&self.agents).await;
-        Ok(())
+        match compute.undelivered_setup() {
+            Some(_) => Err(Problem::unavailable("the agent gets the change when it answers")),
+            None => Ok(()),
+        }
     }
 
     async fn order(&self, volume: VolumeId, slot: Slot, order: Order) -> Result<(), Problem> {

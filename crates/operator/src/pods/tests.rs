@@ -224,7 +224,7 @@ async fn an_address_that_another_database_has_got_is_unreachable_and_not_ended()
     operations::authority::init(keys.path()).unwrap();
     let agents = Arc::new(Agents::new(keys.path()).unwrap());
     let pair = keys.path().join(PAIR_FILE);
-    std::fs::write(&pair, &agents.secret_files(&spec()).unwrap()[PAIR_FILE].0).unwrap();
+    std::fs::write(&pair, &agents.secret_files(&spec().into()).unwrap()[PAIR_FILE].0).unwrap();
     let files = TlsFiles {
         authority: keys.path().join(AUTHORITY_FILE),
         certificate: pair.clone(),

@@ -109,7 +109,7 @@ impl Reconciler {
                 self.service.resume_creation(name).await?;
             }
         }
-        self.apply_protection(name, spec).await?;
+        self.apply_lifecycle(name, spec).await?;
         if let Some(quota_bytes) = spec.quota_bytes()? {
             self.service.ensure_quota(name, quota_bytes).await?;
         }

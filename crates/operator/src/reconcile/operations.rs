@@ -1,10 +1,7 @@
 //! Runs the operations that a resource asks for. The record has the last value of each such field, so none runs twice, even for a
 //! resource that is created again.
 
-use api::{
-    Action, Awaited, DatabaseName, LifecycleChange, Operation, Password, Policy, Problem, StartOperation,
-    Upgrade,
-};
+use api::{Action, Awaited, DatabaseName, Operation, Password, Policy, Problem, StartOperation, Upgrade};
 use kube::ResourceExt;
 use ring::digest::{SHA256, digest};
 use serde_json::json;
@@ -15,6 +12,7 @@ use crate::request::send;
 use crate::resource::{Database, DatabaseSpec, OperationSpec};
 
 const OPERATION: &str = "operation";
+const ROTATION: &str = "rotation";
 const POSTGRES: &str = "postgres";
 
 fn fingerprint(operation: &OperationSpec) -> String {
@@ -157,18 +155,27 @@ impl Reconciler {
         self.service.delete(&record.name).await
     }
 
-    pub(super) async fn apply_protection(
+    pub(super) async fn apply_lifecycle(
         &self,
         name: &DatabaseName,
         spec: &DatabaseSpec,
     ) -> Result<(), Problem> {
-        let is_protected = self.service.is_protected(&self.require_record(name)?);
-        if spec.protected.is_some_and(|wanted| wanted != is_protected) {
-            let change = LifecycleChange {
-                is_protected: spec.protected,
-                expires_after_ms: None,
-            };
-            self.service.change_lifecycle(name, change).await?;
+        let (record, wanted) = (self.require_record(name)?, spec.lifecycle_change()?);
+        let is_protected = self.service.is_protected(&record);
+        // The other two may equal the installation's default without being set.
+        if wanted.is_protected.is_some_and(|it| it != is_protected)
+            || wanted.allows_direct_clients.is_some()
+            || wanted.local_disk_bytes.is_some()
+        {
+            self.service.change_lifecycle(name, wanted).await?;
+        }
+        if let Some(value) = &spec.rotation
+            && self.service.last_request(&record, ROTATION).as_ref() != Some(value)
+        {
+            self.service.rotate(name).await?;
+            self.service
+                .skip_request(&record, ROTATION, value.clone())
+                .await?;
         }
         Ok(())
     }

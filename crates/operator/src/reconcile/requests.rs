@@ -148,21 +148,10 @@ impl Changes for Requests {
         change: LifecycleChange,
     ) -> Result<api::Database, Problem> {
         self.in_turn(name, |reconciler, name| async move {
-            let (protected, changed) = (
-                change.is_protected,
-                reconciler.service.change_lifecycle(&name, change).await?,
-            );
-            if let Some(resource) = reconciler.read(&name).await?.filter(|_| protected.is_some()) {
-                reconciler
-                    .rewrite(
-                        &name,
-                        &resource,
-                        DatabaseSpec {
-                            protected,
-                            ..resource.spec.clone()
-                        },
-                    )
-                    .await?;
+            let changed = reconciler.service.change_lifecycle(&name, change.clone()).await?;
+            if let Some(resource) = reconciler.read(&name).await? {
+                let spec = resource.spec.clone().with_lifecycle(&change);
+                reconciler.rewrite(&name, &resource, spec).await?;
             }
             Ok(changed)
         })

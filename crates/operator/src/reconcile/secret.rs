@@ -1,6 +1,6 @@
 //! The Secret `NAME-app`. Its content is derived from the operator's keys, so deleting it loses nothing.
 
-use api::{Access, DatabaseName, Problem};
+use api::{Access, AccessDetails, DatabaseName, Problem};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
@@ -25,7 +25,8 @@ pub struct Secrets {
 
 impl Secrets {
     /// Creates or corrects the Secret, and returns its name. Others' keys, labels and annotations stay.
-    pub async fn write(&self, resource: &Database, access: &Access) -> Result<String, Problem> {
+    pub async fn write(&self, resource: &Database, details: &AccessDetails) -> Result<String, Problem> {
+        let access = &details.access;
         let name = format!("{}{SUFFIX}", access.name);
         let [label, value] = LABEL.map(str::to_owned);
         let existing = send(self.api.get_opt(&name)).await?;
@@ -41,8 +42,18 @@ impl Secrets {
         secret.metadata.name = Some(name.clone());
         secret.metadata.owner_references = Some(Vec::from_iter(resource.owner_ref(&())));
         secret.labels_mut().insert(label, value);
+        let of_owner = [
+            ("owner-uri", &details.owner_uri),
+            ("owner-reader-uri", &details.owner_reader_uri),
+        ];
         let entries = self
             .entries(access)?
+            .into_iter()
+            .chain(
+                of_owner
+                    .into_iter()
+                    .filter_map(|(key, uri)| Some((key, uri.clone()?))),
+            )
             .map(|(key, text)| (key.to_owned(), ByteString(text.into_bytes())));
         secret.data.get_or_insert_default().extend(entries);
         match existing {

@@ -191,7 +191,12 @@ impl Reconciler {
         let secret = match database.filter(|database| database.record.binding.generation.is_some()) {
             Some(database) => Some(
                 self.secrets
-                    .write(resource, &self.service.access_of(&database.record))
+                    .write(
+                        resource,
+                        &self
+                            .service
+                            .access_details(self.service.access_of(&database.record)),
+                    )
                     .await,
             ),
             None => None,

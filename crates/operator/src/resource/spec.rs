@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{Activity, Bounds, Change, Locale, Policy, PolicyChange, Problem};
+use api::{Activity, Bounds, Change, LifecycleChange, Locale, Policy, PolicyChange, Problem};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,17 @@ pub struct DatabaseSpec {
     /// Refuses to delete the database, or to replace its data. Without this field, the database keeps its protection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protected: Option<bool>,
+    /// Lets clients from allowedNetworks connect to the computes' pods, past the gateways. Without this field, the database keeps its choice.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub direct_clients: Option<bool>,
+    /// The limit for each compute's temporary files and unlogged tables, such as 20Gi, or `none`. Without this field, the database keeps its limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "values::quota")]
+    pub local_disk: Option<Quota>,
+    /// Any text. Each new value replaces the secrets that the database's superuser can read on its computes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 100))]
+    pub rotation: Option<String>,
     /// The computes' image, for more extensions. It must be derived from the chart's image for this version.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512), pattern("^[A-Za-z0-9][A-Za-z0-9._:/@-]*$"))]
@@ -228,6 +239,22 @@ impl DatabaseSpec {
     /// Returns the quota as the API takes it.
     pub fn quota_bytes(&self) -> Result<Option<u64>, Problem> {
         self.quota.as_ref().map(Quota::bytes).transpose()
+    }
+
+    pub fn lifecycle_change(&self) -> Result<LifecycleChange, Problem> {
+        Ok(LifecycleChange {
+            is_protected: self.protected,
+            expires_after_ms: None,
+            allows_direct_clients: self.direct_clients,
+            local_disk_bytes: self.local_disk.as_ref().map(Quota::bytes).transpose()?,
+        })
+    }
+
+    pub fn with_lifecycle(mut self, change: &LifecycleChange) -> DatabaseSpec {
+        replace(&mut self.protected, change.is_protected);
+        replace(&mut self.direct_clients, change.allows_direct_clients);
+        replace(&mut self.local_disk, change.local_disk_bytes.map(Quota::from));
+        self
     }
 
     pub fn wanted_shares(&self) -> Result<Option<WantedShares>, Problem> {

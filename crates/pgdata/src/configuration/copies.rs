@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Configuration, ConfigurationState, PRELOAD, line};
+use super::{AGENT_MARK, AccessRules, Configuration, ConfigurationState, IDENT, PRELOAD, line};
 use crate::{PgdataError, write_durably};
 
 /// The places of a server's files.
@@ -30,8 +30,13 @@ impl ConfigurationState {
             if let (Some(old), Some(new)) = (before.access.get(*file), now.access.get(*file))
                 && old != new
                 && !self.unusable.contains_key(*file)
-                && fs::read(path).is_ok_and(|text| text == old.text.as_bytes())
+                && let Ok(text) = fs::read_to_string(path)
+                && text == with_own_account(file, &text, &old.text)
             {
+                let new = AccessRules {
+                    text: with_own_account(file, &text, &new.text),
+                    rules: new.rules.clone(),
+                };
                 rewrite(path, new.text.as_bytes())?;
                 self.edit_local(|local| drop(local.access.insert((*file).to_owned(), new.clone())));
             }
@@ -60,6 +65,16 @@ impl ConfigurationState {
     }
 }
 
+/// Returns the volume's rules as this server has them. An agent's line in [`IDENT`] names its account, which a follower does not share.
+fn with_own_account(file: &str, local: &str, of_volume: &str) -> String {
+    let is_agents = |line: &&str| line.trim_end().ends_with(AGENT_MARK);
+    let own = String::from_iter(local.split_inclusive('\n').filter(is_agents));
+    match file == IDENT && !own.is_empty() {
+        true => own + &String::from_iter(of_volume.split_inclusive('\n').filter(|it| !is_agents(it))),
+        false => of_volume.to_owned(),
+    }
+}
+
 /// Replaces a parameter's line in a file that `write_auto_conf_file` (guc.c, 15.20) has written.
 fn replace_override(path: &Path, name: &str, value: Option<&String>) -> Result<(), PgdataError> {
     let old = fs::read(path).map_err(PgdataError::io(path))?;
@@ -83,4 +98,21 @@ fn rewrite(path: &Path, content: &[u8]) -> Result<(), PgdataError> {
     let mode = fs::metadata(&path).map_err(PgdataError::io(&path))?.permissions();
     write_durably(&path, content)?;
     fs::set_permissions(&path, mode).map_err(PgdataError::io(&path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_followers_agent_keeps_its_own_account() {
+        let rules =
+            |account: &str, users: &str| format!("quorum_agent {account} postgres {AGENT_MARK}\n{users}");
+        let (local, of_volume) = (rules("here", "a b c\n"), rules("there", "d e f\n"));
+        assert_eq!(
+            with_own_account(IDENT, &local, &of_volume),
+            rules("here", "d e f\n")
+        );
+        assert_eq!(with_own_account(IDENT, "a b c\n", &of_volume), of_volume);
+    }
 }

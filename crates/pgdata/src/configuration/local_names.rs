@@ -1,6 +1,6 @@
 //! The parameters that describe a server's machine or role, and so never go to the volume.
 
-const NAMES: [&str; 32] = [
+const NAMES: [&str; 34] = [
     "cluster_name",
     "dynamic_shared_memory_type",
     "event_source",
@@ -18,11 +18,13 @@ const NAMES: [&str; 32] = [
     "pg_quorum.agent_role",
     "pg_quorum.cache_size",
     "pg_quorum.companion_login",
+    "pg_quorum.direct_clients",
     "pg_quorum.failover_priority",
     "pg_quorum.follow_writer",
     "pg_quorum.forward_conninfo",
     "pg_quorum.hibernate_cache",
     "pg_quorum.ignored_roles",
+    "pg_quorum.max_client_uid",
     "pg_quorum.min_free_space",
     "pg_quorum.nodes",
     "pg_quorum.page_threads",

@@ -22,3 +22,11 @@ pub use value::{
 #[doc(hidden)]
 pub const COMPANION_ROLE: &str = "quorum_companion_that_forwards_the_writes_of_a_replicas_session";
 const _: () = assert!(COMPANION_ROLE.len() == 63);
+/// The role as which the replicas of a managed database stream.
+#[doc(hidden)]
+pub const REPLICATION_ROLE: &str = "quorum_replica";
+/// The end of the lines that an agent adds to the access rules, and the name of the map by which it logs in.
+#[doc(hidden)]
+pub const AGENT_MARK: &str = "# added by quorum-agent";
+#[doc(hidden)]
+pub const AGENT_MAP: &str = "quorum_agent";

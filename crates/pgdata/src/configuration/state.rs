@@ -7,7 +7,7 @@ use quorum::values::ValueVersion;
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
-use super::{Configuration, HBA, IDENT, Parameters};
+use super::{AGENT_MAP, Configuration, HBA, IDENT, Parameters};
 use crate::durable_file::{load_json, to_json};
 use crate::{OWN_DIRECTORY, PgdataError, write_durably};
 
@@ -150,11 +150,14 @@ impl ConfigurationState {
     pub fn differences(&self) -> Vec<Difference> {
         let values = |configuration: &Configuration| {
             let mut values = configuration.effective();
+            // The agent's map names the account of one server.
+            let is_shared = |rule: &&str| !rule.trim_start_matches('"').starts_with(AGENT_MAP);
+            let rules = |text: &str| String::from_iter(text.split_inclusive('\n').filter(is_shared));
             values.extend(
                 configuration
                     .access
                     .iter()
-                    .map(|(file, access)| (file.clone(), access.rules.clone())),
+                    .map(|(file, access)| (file.clone(), rules(&access.rules))),
             );
             values
         };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 use input::{Days, Seconds};
+use operations::authority::create_archive_key;
 use serde::Serialize;
 use time::OffsetDateTime;
 use tls::{Tls, is_valid_host};
@@ -25,7 +26,7 @@ const MAX_CERTIFICATE_DAYS: u32 = 365_000;
 #[derive(Subcommand, Debug)]
 pub enum PkiCommand {
     /// Create an authority: DIR/ca.pem and DIR/token.pub are public; DIR/ca.key and DIR/token.key are secret and must
-    /// stay where certificates and tokens are created
+    /// stay where certificates and tokens are created; DIR/archive.key is a key for the nodes' archive
     #[command(after_help = "Example:\n  quorumctl pki init --dir /etc/pg_quorum/pki")]
     Init {
         /// The directory of the authority
@@ -181,6 +182,13 @@ pub fn run(invocation: &Invocation<'_>, command: &PkiCommand) -> Result<bool> {
     let (dir, name) = match command {
         PkiCommand::Init { dir } => {
             init(dir).map_err(without_source)?;
+            if let Some(key) = create_archive_key(dir).map_err(without_source)? {
+                eprintln!(
+                    "To encrypt the archive, give {} to the nodes as archive_key, and to the supervisor as --archive-key.\n\
+                     BACK THAT KEY UP, apart from the archive: without it, nothing can be restored.",
+                    key.display()
+                );
+            }
             (dir, "ca")
         }
         PkiCommand::Node {

@@ -37,7 +37,7 @@ async function confirm(action) {
 
 async function copyUri() {
   await button("Copy URI").click();
-  await see("Copied");
+  await button("Copied").waitFor();
   return page.evaluate(() => navigator.clipboard.readText());
 }
 
@@ -132,6 +132,21 @@ await step("a new password replaces the old one", async () => {
   await confirm("Reset password");
   assert.equal(psql(await copyUri(), "TABLE t"), "2");
   assert.throws(() => psql(old, "TABLE t"), /password authentication failed/);
+});
+
+await step("the owner gets a password, the secrets are rotated, and the local disk is limited", async () => {
+  await follow("Settings");
+  await fill("Local disk in GB", "2");
+  await button("Save isolation").click();
+  await see("Now: 2 GB", card("Isolation"));
+  await button("Rotate secrets").click();
+  await confirm("Rotate secrets");
+  await button("Reset password").click();
+  await page.getByRole("dialog").getByRole("checkbox").check();
+  await confirm("Reset password");
+  await button("Owner").click();
+  assert.equal(psql(await copyUri(), "SELECT current_user"), "owner");
+  await button("Superuser").click();
 });
 
 await step("a database gets a quota, and shares only if it accepts the lack of an archive", async () => {
@@ -318,7 +333,7 @@ await step("a created token sees its database, is refused a password, and is rev
 
   await signIn(secret);
   await open("shop");
-  const links = await page.getByRole("navigation").getByRole("link").allInnerTexts();
+  const links = await page.getByRole("navigation", { name: "Main" }).getByRole("link").allInnerTexts();
   assert.deepEqual(
     links.map((text) => text.trim().split(/\s/)[0]),
     ["Databases", "Health", "shop"],

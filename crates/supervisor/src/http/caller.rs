@@ -140,6 +140,16 @@ impl Caller {
         }
     }
 
+    /// The default budget depends on the disk, so any number counts as more than that.
+    pub async fn require_local_disk(&self, name: &DatabaseName, wanted: Option<u64>) -> Result<(), Failure> {
+        let Some(wanted) = wanted else { return Ok(()) };
+        let present = self.service.details(self.service.show(name).await?).lifecycle;
+        match present.local_disk_bytes {
+            Some(limit) if limit == 0 || (1..=limit).contains(&wanted) => Ok(()),
+            _ => self.require_role(TokenRole::Admin, "more of the local disk"),
+        }
+    }
+
     /// Checks the other databases whose data or name an action on `name` takes.
     pub async fn require_action(&self, name: &DatabaseName, action: &Action) -> Result<(), Failure> {
         let other = match action {

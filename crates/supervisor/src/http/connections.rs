@@ -74,7 +74,12 @@ pub async fn serve_with_store(
 ) -> Result<()> {
     let tls = options.tls.map(acceptor).transpose()?;
     let audit = AuditLog::new(service.data_dir(), store.is_some());
-    let tokens = Tokens::new(options.admin_token, options.gateway_token, store);
+    let tokens = Tokens::new(
+        options.admin_token,
+        options.gateway_token,
+        service.has_strict_defaults(),
+        store,
+    );
     let router = router(service, changes, tokens, audit)?;
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::{
-    Access, Adopt, ArchivedDatabase, Branch, Change, CreateRequest, Database, DatabaseDetails, Diagnosis,
-    Failover, LifecycleChange, Logs, Problem, Sample, Storage,
+    Access, AccessDetails, Adopt, ArchivedDatabase, Branch, Change, CreateRequest, Database, DatabaseDetails,
+    Diagnosis, Failover, LifecycleChange, Logs, Problem, Sample, Storage,
 };
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
@@ -18,7 +18,7 @@ use super::Changes;
 use super::caller::{Capacity, Client};
 use super::extract::{Name, Object};
 use super::failure::{Answer, Failure};
-use crate::service::Service;
+use crate::service::{Service, now_ms};
 
 pub(super) type Changer = Extension<Arc<dyn Changes>>;
 
@@ -34,6 +34,8 @@ pub fn router() -> OpenApiRouter<Service> {
         .routes(routes!(stop))
         .routes(routes!(failover))
         .routes(routes!(reset_password))
+        .routes(routes!(reset_owner_password))
+        .routes(routes!(rotate))
         .routes(routes!(access))
         .routes(routes!(logs))
         .routes(routes!(samples))
@@ -63,7 +65,12 @@ async fn list_archived(State(service): State<Service>, caller: Client) -> Answer
 /// Create a database.
 #[utoipa::path(post, path = "/v1/databases", request_body = CreateRequest,
     security(("admin" = ["operate"])), responses((status = OK, body = Access), Failure))]
-async fn create(changes: Changer, caller: Client, Object(body): Object<CreateRequest>) -> Answer<Access> {
+async fn create(
+    State(service): State<Service>,
+    changes: Changer,
+    caller: Client,
+    Object(body): Object<CreateRequest>,
+) -> Answer<AccessDetails> {
     let (request, locale) = body.split();
     let wanted = Capacity {
         policy: &request.policy,
@@ -72,15 +79,22 @@ async fn create(changes: Changer, caller: Client, Object(body): Object<CreateReq
     };
     caller.require_database(&request.name).await?;
     caller.require_capacity(None, wanted).await?;
-    Ok(Json(changes.create_with_locale(request, locale).await?))
+    Ok(Json(service.access_details(
+        changes.create_with_locale(request, locale).await?,
+    )))
 }
 
 /// Make an existing volume a database.
 #[utoipa::path(post, path = "/v1/adoptions", request_body = Adopt,
     responses((status = OK, body = Access), Failure))]
-async fn adopt(changes: Changer, caller: Client, Object(body): Object<Adopt>) -> Answer<Access> {
+async fn adopt(
+    State(service): State<Service>,
+    changes: Changer,
+    caller: Client,
+    Object(body): Object<Adopt>,
+) -> Answer<AccessDetails> {
     caller.require_database(&body.name).await?;
-    Ok(Json(changes.adopt(body).await?))
+    Ok(Json(service.access_details(changes.adopt(body).await?)))
 }
 
 /// Show a database.
@@ -110,16 +124,18 @@ async fn change(
     Ok(Json(service.details(changes.change(&name, body).await?)))
 }
 
-/// Change a database's protection or expiry.
+/// Change a database's protection, expiry, direct clients or budget for the local disk.
 #[utoipa::path(patch, path = "/v1/databases/{name}/lifecycle", params(Name),
     request_body(content = Option<LifecycleChange>, example = json!({"is_protected": true})),
     security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
 async fn change_lifecycle(
     State(service): State<Service>,
     changes: Changer,
+    caller: Client,
     Name(name): Name,
     Object(body): Object<LifecycleChange>,
 ) -> Answer<DatabaseDetails> {
+    caller.require_local_disk(&name, body.local_disk_bytes).await?;
     Ok(Json(
         service.details(changes.change_lifecycle(&service, &name, body).await?),
     ))
@@ -130,11 +146,12 @@ async fn change_lifecycle(
     request_body(content = Branch, example = json!({"name": "staging"})),
     security(("admin" = ["operate"])), responses((status = OK, body = Access), Failure))]
 async fn branch(
+    State(service): State<Service>,
     changes: Changer,
     caller: Client,
     Name(name): Name,
     Object(body): Object<Branch>,
-) -> Answer<Access> {
+) -> Answer<AccessDetails> {
     let wanted = Capacity {
         policy: &body.policy,
         quota_bytes: body.quota_bytes,
@@ -142,7 +159,7 @@ async fn branch(
     };
     caller.require_database(&body.name).await?;
     caller.require_capacity(Some(&name), wanted).await?;
-    Ok(Json(changes.branch(&name, body).await?))
+    Ok(Json(service.access_details(changes.branch(&name, body).await?)))
 }
 
 /// Start a stopped database, or wake a sleeping one.
@@ -177,15 +194,31 @@ async fn failover(
 /// Replace the password of a database's URI.
 #[utoipa::path(post, path = "/v1/databases/{name}/password", params(Name),
     security(("admin" = ["operate"])), responses((status = OK, body = Access), Failure))]
-async fn reset_password(State(service): State<Service>, Name(name): Name) -> Answer<Access> {
-    Ok(Json(service.reset_password(&name).await?))
+async fn reset_password(State(service): State<Service>, Name(name): Name) -> Answer<AccessDetails> {
+    Ok(Json(service.access_details(service.reset_password(&name).await?)))
+}
+
+/// Replace the password of the role `owner`, or create that role.
+#[utoipa::path(post, path = "/v1/databases/{name}/owner-password", params(Name),
+    security(("admin" = ["operate"])), responses((status = OK, body = Access), Failure))]
+async fn reset_owner_password(State(service): State<Service>, Name(name): Name) -> Answer<AccessDetails> {
+    Ok(Json(
+        service.access_details(service.reset_owner_password(&name).await?),
+    ))
+}
+
+/// Replace the secrets that a database's superuser can read on its computes.
+#[utoipa::path(post, path = "/v1/databases/{name}/rotation", params(Name),
+    security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
+async fn rotate(State(service): State<Service>, Name(name): Name) -> Answer<DatabaseDetails> {
+    Ok(Json(service.details(service.rotate(&name).await?)))
 }
 
 /// Show a database's URIs with the password.
 #[utoipa::path(get, path = "/v1/databases/{name}/access", params(Name),
     security(("admin" = ["operate"])), responses((status = OK, body = Access), Failure))]
-async fn access(State(service): State<Service>, Name(name): Name) -> Answer<Access> {
-    Ok(Json(service.access(&name).await?))
+async fn access(State(service): State<Service>, Name(name): Name) -> Answer<AccessDetails> {
+    Ok(Json(service.access_details(service.access(&name).await?)))
 }
 
 /// Show a database's recent load, the oldest sample first.
@@ -202,11 +235,26 @@ async fn storage(State(service): State<Service>, Name(name): Name) -> Answer<Sto
     Ok(Json(service.storage(&name).await?))
 }
 
-/// Check whether the databases would survive a failure now.
-#[utoipa::path(get, path = "/v1/doctor",
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DoctorQuery {
+    /// Ask no storage node, and report only the problems that the supervisor alone can see.
+    own: Option<bool>,
+}
+
+/// Check whether the databases are kept apart, and would survive a failure now.
+#[utoipa::path(get, path = "/v1/doctor", params(DoctorQuery),
     security(("admin" = ["view"])), responses((status = OK, body = Diagnosis), Failure))]
-async fn doctor(State(service): State<Service>, caller: Client) -> Answer<Diagnosis> {
-    let all = service.doctor().await?;
+async fn doctor(State(service): State<Service>, caller: Client, uri: Uri) -> Answer<Diagnosis> {
+    let Query(DoctorQuery { own }) =
+        Query::try_from_uri(&uri).map_err(|_| Problem::invalid("invalid query: expected own=true"))?;
+    let all = match own {
+        Some(true) => Diagnosis {
+            checked_at_ms: now_ms(),
+            findings: service.own_findings(),
+        },
+        _ => service.doctor().await?,
+    };
     // A finding about the nodes may name any volume.
     let findings = caller
         .filter(all.findings, |it| it.volume_name.as_ref()?.parse().ok())

@@ -25,16 +25,22 @@ pub fn router() -> OpenApiRouter<Service> {
 struct RoutesQuery {
     /// Wait up to 25 seconds while the routes have this version.
     known: Option<String>,
+    /// The name by which warnings refer to this gateway.
+    gateway: Option<String>,
 }
 
 /// List the routes to all databases.
 #[utoipa::path(get, path = "/v1/gateway/routes", params(RoutesQuery),
     security(("gateway" = [])), responses((status = OK, body = Routes), Failure))]
 async fn list_routes(State(service): State<Service>, uri: Uri) -> Answer<RegionRoutes> {
-    let Query(RoutesQuery { known }) =
+    let Query(RoutesQuery { known, gateway }) =
         Query::try_from_uri(&uri).map_err(|_| Problem::invalid("invalid query: expected known=VERSION"))?;
+    let routes = match gateway.filter(|name| name.len() <= 300 && !name.contains(char::is_control)) {
+        Some(name) => service.routes_for(&name, known).await?,
+        None => service.routes(known).await?,
+    };
     Ok(Json(RegionRoutes {
-        routes: service.routes(known).await?,
+        routes,
         knows_other_regions: service.knows_other_regions(),
     }))
 }

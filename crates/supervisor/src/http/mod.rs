@@ -20,4 +20,5 @@ mod tokens;
 
 pub use changes::Changes;
 pub use connections::{Options, serve, serve_with_store};
+pub(crate) use tokens::has_short_token;
 pub use tokens::{TOKENS_FILE, TokenStore};

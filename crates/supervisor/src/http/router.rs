@@ -13,6 +13,7 @@ use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
 use utoipa::OpenApi;
+use utoipa::openapi::schema::SchemaType;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::openapi::{self, ObjectBuilder, Ref, RefOr, Schema, Type};
 
@@ -108,7 +109,7 @@ pub fn router(
         .layer(map_response(async |response: Response| (HEADERS, response))))
 }
 
-/// The routes return [`api::DatabaseDetails`] and [`api::RegionRoutes`], whose schemas keep their released names.
+/// The routes return [`api::DatabaseDetails`], [`api::AccessDetails`] and [`api::RegionRoutes`], whose schemas keep their released names.
 fn describe_details(description: &mut openapi::OpenApi) {
     let schemas = &mut description.components.get_or_insert_default().schemas;
     if let Some(RefOr::T(Schema::Object(database))) = schemas.get_mut("Database") {
@@ -117,6 +118,16 @@ fn describe_details(description: &mut openapi::OpenApi) {
             .properties
             .insert("lifecycle".to_owned(), lifecycle.into());
         database.required.push("lifecycle".to_owned());
+    }
+    if let Some(RefOr::T(Schema::Object(access))) = schemas.get_mut("Access") {
+        for name in ["owner_uri", "owner_reader_uri"] {
+            let uri = ObjectBuilder::new()
+                .schema_type(SchemaType::from_iter([Type::String, Type::Null]))
+                .description(Some(
+                    "That of the role `owner`, which is no superuser, if the database has it.",
+                ));
+            access.properties.insert(name.to_owned(), uri.into());
+        }
     }
     if let Some(RefOr::T(Schema::Object(routes))) = schemas.get_mut("Routes") {
         let flag = ObjectBuilder::new().schema_type(Type::Boolean).description(Some(

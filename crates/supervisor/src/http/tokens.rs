@@ -26,6 +26,7 @@ const PREFIX: &str = "pgq_";
 const DAY_MS: u64 = 86_400_000;
 const DEFAULT_LIFETIME_MS: u64 = 90 * DAY_MS;
 const MAX_LIFETIME_MS: u64 = 3650 * DAY_MS;
+const MIN_TOKEN_BYTES: usize = 16;
 const MAX_NAME_BYTES: usize = 40;
 const MAX_PATTERNS: usize = 100;
 /// With long scopes, fewer tokens fit. A Secret of Kubernetes holds 1 MB.
@@ -48,6 +49,7 @@ struct Stored {
 pub struct Tokens {
     admin: PathBuf,
     gateway: PathBuf,
+    refuses_short: bool,
     /// Locked during a change.
     store: Mutex<Option<Arc<dyn TokenStore>>>,
 }
@@ -64,20 +66,38 @@ const UNKNOWN: Rejection = Rejection {
 };
 
 impl Tokens {
-    pub fn new(admin: PathBuf, gateway: PathBuf, store: Option<Arc<dyn TokenStore>>) -> Tokens {
+    pub fn new(
+        admin: PathBuf,
+        gateway: PathBuf,
+        refuses_short: bool,
+        store: Option<Arc<dyn TokenStore>>,
+    ) -> Tokens {
         let store = Mutex::new(store);
         Tokens {
             admin,
             gateway,
+            refuses_short,
             store,
         }
     }
 
+    fn check_length(&self, secret: &str) -> Result<(), Rejection> {
+        match self.refuses_short && secret.len() < MIN_TOKEN_BYTES {
+            true => Err(Rejection {
+                name: None,
+                message: "invalid token: expected at least 16 characters",
+            }),
+            false => Ok(()),
+        }
+    }
+
     pub fn admit_gateway(&self, secret: &str) -> Result<(), Rejection> {
+        self.check_length(secret)?;
         is_in(&self.gateway, secret).then_some(()).ok_or(UNKNOWN)
     }
 
     pub fn admit(&self, secret: &str) -> Result<ApiToken, Rejection> {
+        self.check_length(secret)?;
         if is_in(&self.admin, secret) {
             return Ok(ApiToken {
                 name: ADMIN.to_owned(),
@@ -215,6 +235,10 @@ pub fn check_name(name: &str) -> Result<(), Problem> {
         ))),
         false => Ok(()),
     }
+}
+
+pub(crate) fn has_short_token(file: &Path) -> bool {
+    input::read_text(file).is_ok_and(|text| (1..MIN_TOKEN_BYTES).contains(&text.trim().len()))
 }
 
 fn sha256(text: &str) -> String {

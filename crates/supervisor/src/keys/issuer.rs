@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::node_access::{NodeAccess, authority_files};
 use super::renewal::{Renewed, Terms};
-use super::secret::{ADMIN_TOKEN, GATEWAY_TOKEN, Secret, read};
+use super::secret::{ADMIN_TOKEN, GATEWAY_TOKEN, STRICT_DEFAULTS, Secret, read};
 use crate::record::{Record, Stage};
 
 const LIFETIMES: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::from_hours(3650 * 24);
@@ -46,7 +46,9 @@ pub struct Keys {
     secret: Secret,
     authority_files: Vec<PathBuf>,
     pub(crate) nodes: NodeAccess,
-    computes: Renewed<VolumeId, Credentials>,
+    has_strict_defaults: bool,
+    /// By volume and generation.
+    computes: Renewed<(VolumeId, u64), Credentials>,
     router_tokens: Renewed<VolumeId, Option<String>>,
     /// Without a version and routes.
     gateway: Renewed<(), Routes>,
@@ -75,6 +77,7 @@ impl Keys {
         let authorities = options.authority.iter().chain([&options.directory]);
         let keys = Keys {
             secret: Secret::open(&options.directory, &options.data_dir)?,
+            has_strict_defaults: options.directory.join(STRICT_DEFAULTS).exists(),
             authority_files: authorities
                 .flat_map(|directory| authority_files(directory))
                 .collect(),
@@ -84,13 +87,27 @@ impl Keys {
             router_tokens: Renewed::new(),
             gateway: Renewed::new(),
         };
-        keys.token(VolumeId::random(), Role::Router, &keys.terms()?)?;
+        keys.router_token(VolumeId::random(), &keys.terms()?)?;
         keys.routes(&[])?;
         Ok(keys)
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
         &self.options.data_dir
+    }
+
+    /// Whether the defaults apply that would lock out clients of an installation from before them.
+    pub(crate) fn has_strict_defaults(&self) -> bool {
+        self.has_strict_defaults
+    }
+
+    /// Returns the file whose presence at the start turns those defaults on.
+    pub(crate) fn strict_defaults_file(&self) -> PathBuf {
+        self.options.directory.join(STRICT_DEFAULTS)
+    }
+
+    pub(crate) fn has_authority(&self) -> bool {
+        self.options.authority.is_some()
     }
 
     pub fn admin_token_file(&self) -> PathBuf {
@@ -106,30 +123,60 @@ impl Keys {
         self.secret.derive(&format!("password {volume} {generation}"))[..PASSWORD_DIGITS].to_owned()
     }
 
-    /// Returns the password of the role with which replicas connect to their writer.
+    pub(crate) fn owner_password(&self, volume: VolumeId, generation: u64) -> String {
+        self.secret
+            .derive(&format!("owner password {volume} {generation}"))[..PASSWORD_DIGITS]
+            .to_owned()
+    }
+
+    /// Returns the first password of the role with which replicas connect to their writer.
     pub fn replication_password(&self, volume: VolumeId) -> String {
-        self.secret.derive(&format!("replication password {volume}"))
+        self.replication_password_of(volume, 0)
     }
 
-    /// Returns the key with which gateways sign the headers for a database's servers.
+    pub(crate) fn replication_password_of(&self, volume: VolumeId, generation: u64) -> String {
+        self.rotated("replication password", volume, generation)
+    }
+
+    /// Returns the first key with which gateways sign the headers for a database's servers.
     pub fn gateway_key(&self, volume: VolumeId) -> String {
-        self.secret.derive(&format!("gateway key {volume}"))
+        self.gateway_key_of(volume, 0)
     }
 
-    /// Returns the secrets of a database's computes. They stay equal until a renewal is due.
+    pub(crate) fn gateway_key_of(&self, volume: VolumeId, generation: u64) -> String {
+        self.rotated("gateway key", volume, generation)
+    }
+
+    fn rotated(&self, purpose: &str, volume: VolumeId, generation: u64) -> String {
+        self.secret.derive(&match generation {
+            0 => format!("{purpose} {volume}"),
+            _ => format!("{purpose} {volume} {generation}"),
+        })
+    }
+
+    /// Returns the secrets of a database's computes before any rotation. They stay equal until a renewal is due.
     ///
     /// # Errors
     /// An authority cannot be used.
     pub fn credentials(&self, volume: VolumeId) -> Result<Credentials> {
+        self.credentials_of(volume, 0)
+    }
+
+    pub(crate) fn credentials_of(&self, volume: VolumeId, generation: u64) -> Result<Credentials> {
         let terms = self.terms()?;
-        self.computes.get(volume, &terms, || {
+        self.computes.get((volume, generation), &terms, || {
             Ok(Credentials {
                 nodes: self.options.nodes.clone(),
                 node_credentials: self.node_credentials("compute", &terms)?,
-                token: self.token(volume, Role::Compute, &terms)?,
+                token: self.token(
+                    volume,
+                    Role::Compute,
+                    Claims::supervised_compute(generation),
+                    &terms,
+                )?,
                 server: self.server_certificate("compute", &[format!("{volume}.compute.invalid")], &terms)?,
-                gateway_key: self.gateway_key(volume),
-                replication_password: self.replication_password(volume),
+                gateway_key: self.gateway_key_of(volume, generation),
+                replication_password: self.replication_password_of(volume, generation),
             })
         })
     }
@@ -139,6 +186,14 @@ impl Keys {
     /// # Errors
     /// An authority cannot be used.
     pub fn routes(&self, records: &[Record]) -> Result<Routes> {
+        self.routes_of(records, |_| 0)
+    }
+
+    pub(crate) fn routes_of(
+        &self,
+        records: &[Record],
+        generation: impl Fn(VolumeId) -> u64,
+    ) -> Result<Routes> {
         let terms = self.terms()?;
         let mut routes = self
             .gateway
@@ -153,10 +208,10 @@ impl Keys {
             routes.routes.push(Route {
                 name: record.name.clone(),
                 volume: volume.0,
-                key: self.gateway_key(volume),
+                key: self.gateway_key_of(volume, generation(volume)),
                 token: self
                     .router_tokens
-                    .get(volume, &terms, || self.token(volume, Role::Router, &terms))?,
+                    .get(volume, &terms, || self.router_token(volume, &terms))?,
                 allowed_networks: record.policy.allowed_networks.clone(),
                 ignored_roles: record.policy.ignored_roles.clone(),
                 is_managed: record.policy.is_managed,
@@ -226,7 +281,7 @@ impl Keys {
 
     /// Drops the credentials of a volume that is gone.
     pub(crate) fn forget(&self, volume: VolumeId) {
-        self.computes.forget(&volume);
+        self.computes.forget_all(|(of, _)| *of == volume);
         self.router_tokens.forget(&volume);
         self.nodes.forget(volume);
     }
@@ -281,11 +336,15 @@ impl Keys {
         }))
     }
 
-    fn token(&self, volume: VolumeId, role: Role, terms: &Terms) -> Result<Option<String>> {
+    fn router_token(&self, volume: VolumeId, terms: &Terms) -> Result<Option<String>> {
+        self.token(volume, Role::Router, "supervised router".to_owned(), terms)
+    }
+
+    fn token(&self, volume: VolumeId, role: Role, bearer: String, terms: &Terms) -> Result<Option<String>> {
         let claims = Claims {
             volume,
             role,
-            bearer: format!("supervised {role}"),
+            bearer,
             expires: terms.expiry(),
         };
         let authority = self.options.authority.as_ref();

@@ -77,4 +77,8 @@ impl<K: Ord, V: Clone> Renewed<K, V> {
     pub fn forget(&self, holder: &K) {
         self.0.lock().remove(holder);
     }
+
+    pub fn forget_all(&self, is_gone: impl Fn(&K) -> bool) {
+        self.0.lock().retain(|holder, _| !is_gone(holder));
+    }
 }

@@ -5,6 +5,7 @@
 //! ca.pem, ca.key                the authority of gateways and computes, which the nodes do not trust
 //! admin.token, gateway.token    for the API; a missing one is created again
 //! api-tokens.json               the digests of the API's other tokens, if there are any
+//! strict-defaults               an empty file, which keys of releases up to 0.2.0 lack
 //! ```
 //! The data directory and each database's record have the secret's fingerprint, so that other keys are noticed.
 
@@ -21,6 +22,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 pub const ADMIN_TOKEN: &str = "admin.token";
 pub const GATEWAY_TOKEN: &str = "gateway.token";
+pub const STRICT_DEFAULTS: &str = "strict-defaults";
 const SECRET_BYTES: usize = 32;
 const FINGERPRINT_DIGITS: usize = 16;
 
@@ -44,6 +46,9 @@ impl Secret {
         create_private_dir(directory)?;
         let lock = File::open(directory)?;
         lock.lock()?;
+        if !path.try_exists()? {
+            write_durably(&directory.join(STRICT_DEFAULTS), &[])?;
+        }
         create_random(&path)?;
         let secret = Secret::read(&path)?;
         let fingerprint = secret.fingerprint();

@@ -1,4 +1,4 @@
-//! Runs programs under the computes' account, with none of the supervisor's environment, groups or descriptors.
+//! Runs programs under a compute's account, with none of the supervisor's environment, groups or descriptors.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -28,17 +28,7 @@ impl Account {
     /// Returns the supervisor's own account, unless that is root.
     pub fn find(name: &str) -> Result<Account> {
         let id = |arguments: &[&str]| {
-            let output = Command::new("id")
-                .env("PATH", PATH)
-                .args(arguments)
-                .output()
-                .context("cannot run id")?;
-            ensure!(
-                output.status.success(),
-                "cannot find the computes' account: {}",
-                String::from_utf8_lossy(&output.stderr).trim()
-            );
-            Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+            run(Command::new("id").args(arguments)).context("cannot find the computes' account")
         };
         if !rustix::process::geteuid().is_root() {
             return Ok(Account {
@@ -58,6 +48,28 @@ impl Account {
             name: id(&["-un", "--", name])?,
             ids: Some((user, group)),
         })
+    }
+
+    /// Only root can use the result. The user need not exist.
+    pub fn with_ids(name: String, user: u32, group: u32) -> Account {
+        Account {
+            name,
+            ids: Some((user, group)),
+        }
+    }
+
+    /// Returns the account that owns a path, or else this one. Its name is its number.
+    pub fn of_owner(&self, path: &Path) -> Account {
+        match fs::symlink_metadata(path) {
+            Ok(file) if self.ids.is_some() && file.uid() != 0 && file.gid() != 0 => {
+                Account::with_ids(file.uid().to_string(), file.uid(), file.gid())
+            }
+            _ => self.clone(),
+        }
+    }
+
+    pub fn user(&self) -> Option<u32> {
+        self.ids.map(|(user, _)| user)
     }
 
     pub fn is_shared(&self) -> bool {
@@ -117,11 +129,27 @@ impl Account {
         fs::metadata(path).is_ok_and(|file| self.ids.is_none_or(|(user, _)| file.uid() == user))
     }
 
-    /// Creates a private directory. One that belongs to an earlier `--compute-user` is replaced.
-    pub fn create_directory(&self, path: &Path) -> Result<()> {
-        if !self.owns(path) {
-            pgdata::remove_tree(path)?;
+    /// Takes over the files of the directory's owner, in it and among `outside`. It follows no link. The directory comes last, so
+    /// an interruption leaves its owner as it was. Blocks.
+    pub fn take_over(&self, directory: &Path, outside: Option<PathBuf>) -> Result<()> {
+        let (Some((user, group)), Ok(found)) = (self.ids, fs::symlink_metadata(directory)) else {
+            return Ok(());
+        };
+        if found.uid() == user {
+            return Ok(());
         }
+        let mut chown = Command::new("chown");
+        chown.args([
+            "-RPh",
+            &format!("--from=+{}", found.uid()),
+            &format!("+{user}:+{group}"),
+            "--",
+        ]);
+        run(chown.args(outside).arg(directory)).map(drop)
+    }
+
+    /// Creates a private directory.
+    pub fn create_directory(&self, path: &Path) -> Result<()> {
         fs::create_dir_all(path)
             .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))
             .and_then(|()| self.own(path))
@@ -151,16 +179,27 @@ impl Account {
     }
 }
 
-/// Runs `quorum-agent`.
+/// Runs one of the system's programs under the supervisor's account, and returns its output. Blocks.
+pub fn run(command: &mut Command) -> Result<String> {
+    let program = command.get_program().display().to_string();
+    let output = command.env("PATH", format!("{PATH}:/usr/sbin:/sbin")).output();
+    let output = output.with_context(|| format!("cannot run {program}"))?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program} has failed: {}", errors.trim());
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// Runs `quorum-agent` as the owner of a home.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Launcher {
+    /// That of `--compute-user`.
     pub account: Account,
     pub agent: PathBuf,
 }
 
 impl Launcher {
     pub fn command(&self, action: &str, home: &Home) -> tokio::process::Command {
-        let mut command = self.account.command(&self.agent);
+        let mut command = self.account.of_owner(&home.path).command(&self.agent);
         command.arg(action).arg(&home.path).env("HOME", &home.path);
         command.into()
     }

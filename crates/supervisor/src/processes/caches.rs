@@ -51,6 +51,11 @@ impl Caches {
         evicted.into_iter().map(|(home, _)| home).collect()
     }
 
+    /// Returns a home to delete, although the budget has room for it.
+    pub fn evict(&mut self) -> Option<Home> {
+        Some(self.take(self.victim()?)?.0)
+    }
+
     fn bytes(&self) -> u64 {
         self.kept
             .values()

@@ -1,7 +1,7 @@
-//! Limits for CPU and memory, in version 2 of cgroups, or in the hierarchies `cpu` and `memory` of version 1.
+//! Limits for CPU, memory and processes, in version 2 of cgroups, or in the hierarchies `cpu`, `memory` and `pids` of version 1.
 //!
 //! ```text
-//! PARENT/quorum-UUID/          the CPU weight, and both bounds of memory
+//! PARENT/quorum-UUID/          the CPU weight, both bounds of memory, and the number of processes
 //! PARENT/quorum-UUID/limited   the CPU quota. The agent moves the server here
 //! PARENT/quorum-UUID/exempt    the agent, its session, and the link worker
 //! ```
@@ -25,6 +25,8 @@ const EXEMPT: &str = "exempt";
 const PERIOD_US: f64 = 100_000.0;
 /// The minimum that gets the kernel's default weight, which other services have, too.
 const CORES_OF_DEFAULT_WEIGHT: f64 = 0.25;
+/// A compute may have a process or thread for each megabyte of its memory, and at least this many.
+const MIN_TASKS: u64 = 1024;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Group {
@@ -71,6 +73,8 @@ impl Group {
                 .read("cgroup.controllers")
                 .split_whitespace()
                 .any(|name| name == controller),
+            // The root of `pids` has no files of its own.
+            false if controller == "pids" => group.path.starts_with(Path::new(MOUNT).join(controller)),
             false => group.path.join(format!("{controller}.stat")).exists(),
         };
         ensure!(
@@ -111,6 +115,8 @@ fn own_group(memberships: &str, controller: &str) -> Option<PathBuf> {
 pub struct Groups {
     cpu: Option<Group>,
     memory: Option<Group>,
+    #[serde(default)]
+    pids: Option<Group>,
 }
 
 impl Groups {
@@ -125,15 +131,16 @@ impl Groups {
                 true,
             ),
         };
-        let [cpu, memory] =
-            [("cpu", "CPU"), ("memory", "memory")].map(|(controller, name)| match prepare(controller) {
+        let [cpu, memory, pids] = [("cpu", "CPU"), ("memory", "memory"), ("pids", "process")].map(
+            |(controller, name)| match prepare(controller) {
                 Ok(group) => Some(group),
                 Err(error) => {
                     warnings.push(format!("{name} limits are not enforced: {error:#}"));
                     None
                 }
-            });
-        Groups { cpu, memory }
+            },
+        );
+        Groups { cpu, memory, pids }
     }
 
     pub fn of_home(&self, id: Uuid) -> Groups {
@@ -141,16 +148,17 @@ impl Groups {
         Groups {
             cpu: self.cpu.as_ref().map(child),
             memory: self.memory.as_ref().map(child),
+            pids: self.pids.as_ref().map(child),
         }
     }
 
     /// Creates the groups, and moves the agent there. Blocks.
     pub fn enter(&self, agent: u32, account: &Account) -> Result<Option<CpuGroups>> {
-        if let Some(memory) = &self.memory
-            && self.cpu.as_ref().is_none_or(|cpu| cpu.path != memory.path)
-        {
-            memory.create()?;
-            memory.write(PROCS, agent)?;
+        for group in self.memory.iter().chain(&self.pids) {
+            if self.cpu.as_ref().is_none_or(|cpu| cpu.path != group.path) {
+                group.create()?;
+                group.write(PROCS, agent)?;
+            }
         }
         let Some(cpu) = &self.cpu else {
             return Ok(None);
@@ -176,11 +184,13 @@ impl Groups {
     /// Blocks while the kernel reclaims memory above a lowered maximum.
     pub fn apply(&self, policy: &Policy) -> Result<()> {
         let cpu = self.cpu.as_ref().map_or(Ok(()), |cpu| limit_cpu(cpu, policy));
-        cpu.and(
-            self.memory
-                .as_ref()
-                .map_or(Ok(()), |memory| limit_memory(memory, policy)),
-        )
+        let memory = self.memory.as_ref().map_or(Ok(()), |it| limit_memory(it, policy));
+        let tasks = (policy.memory_bytes.max >> 20).clamp(MIN_TASKS, 1 << 22);
+        let pids = self
+            .pids
+            .as_ref()
+            .map_or(Ok(()), |it| it.write("pids.max", tasks));
+        cpu.and(memory).and(pids)
     }
 
     /// Includes the kernel's page cache.
@@ -210,7 +220,7 @@ impl Groups {
 
     /// Fails while a process is left.
     pub fn remove(&self) -> Result<()> {
-        for group in self.cpu.iter().chain(&self.memory) {
+        for group in self.cpu.iter().chain(&self.memory).chain(&self.pids) {
             // Ends the programs that users have started from the server. Only version 2 has this file, since Linux 5.14.
             let _ = group.write("cgroup.kill", 1);
             for path in [&group.path.join(LIMITED), &group.path.join(EXEMPT), &group.path] {
@@ -247,6 +257,15 @@ fn limit_memory(memory: &Group, policy: &Policy) -> Result<()> {
         true => ["memory.low", "memory.max"],
         false => ["memory.soft_limit_in_bytes", "memory.limit_in_bytes"],
     };
+    // Swapping would slow the whole machine. A kernel without swap lacks these files.
+    let _ = memory.write(
+        if memory.is_v2 {
+            "memory.swap.max"
+        } else {
+            "memory.swappiness"
+        },
+        0,
+    );
     memory.write(minimum, policy.memory_bytes.min)?;
     memory.write(maximum, policy.memory_bytes.max)
 }
@@ -273,7 +292,7 @@ mod tests {
         let (directory, mut warnings) = (tempfile::tempdir().unwrap(), Vec::new());
         let groups = Groups::parents(Some(directory.path()), &mut warnings).of_home(Uuid::nil());
         groups.apply(&Policy::default()).unwrap();
-        assert_eq!(warnings.len(), 2);
+        assert_eq!(warnings.len(), 3);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 
@@ -291,6 +310,8 @@ mod tests {
             "memory.low",
             "memory.max",
             "memory.reclaim",
+            "memory.swap.max",
+            "pids.max",
         ];
         for file in files {
             fs::write(group.path.join(file), "").unwrap();
@@ -299,17 +320,26 @@ mod tests {
         let groups = Groups {
             cpu: Some(group.clone()),
             memory: Some(group.clone()),
+            pids: Some(group.clone()),
         };
         groups.apply(&Policy::default()).unwrap();
         groups.reclaim();
         assert_eq!(
             files.map(|file| group.read(file)),
-            ["100", "400000 100000", "536870912", "4294967296", "1000"]
+            [
+                "100",
+                "400000 100000",
+                "536870912",
+                "4294967296",
+                "1000",
+                "0",
+                "4096"
+            ]
         );
     }
 
     #[test]
-    #[ignore = "needs root, a version 2 group of its own with both controllers, and TMPDIR on a disk"]
+    #[ignore = "needs root, a version 2 group of its own with all three controllers, and TMPDIR on a disk"]
     fn a_kernel_with_version_2_enforces_the_limits() {
         let own = own_group(&fs::read_to_string("/proc/self/cgroup").unwrap(), "cpu").unwrap();
         let (account, mut warnings) = (Account::find("nobody").unwrap(), Vec::new());

@@ -5,9 +5,9 @@ use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
 
-use agent::messages::{Phase, Report, Spec, StartAs};
+use agent::messages::{Phase, Report, Setup, StartAs};
 use agent::process::{Process, signal};
-use agent::protocol::{ORDER_TIMEOUT, Placement, Reply, Request, receive, send};
+use agent::protocol::{ORDER_TIMEOUT, Placement, Reply, Request, SetupRequest, receive, send};
 use anyhow::{Context, Result, ensure};
 use api::{Policy, Problem};
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::account::Launcher;
+use super::account::{Account, Launcher};
 use super::caches::Kept;
 use super::cgroups::Groups;
 use super::files::{Home, HomeState};
@@ -97,7 +97,6 @@ impl Compute {
         port: u16,
         parents: &Groups,
     ) -> Result<Compute> {
-        launcher.account.create_directory(&home.path)?;
         let mut child = launcher
             .command("serve", home)
             .stdin(OwnedFd::from(home.listen()?))
@@ -121,23 +120,26 @@ impl Compute {
     }
 
     /// A failure shows in the report.
-    pub async fn start(&self, spec: Spec, role: StartAs, mut placement: Placement) {
-        let (pid, account, policy) = (
-            self.running.pid,
-            self.launcher.account.clone(),
-            spec.policy.clone(),
-        );
+    pub async fn start(&self, setup: Setup, role: StartAs, mut placement: Placement) {
+        let (pid, account, policy) = (self.running.pid, self.account(), setup.spec.policy.clone());
         let enter = move |groups: &Groups| {
             let entered = groups.enter(pid, &account)?;
             groups.apply(&policy).map(|()| entered)
         };
         placement.cpu_groups = self.change_groups(enter).await.flatten();
         if let Err(problem) = self
-            .call(&Request::Start(Box::new(spec), role, placement), ORDER_TIMEOUT)
+            .call(
+                &SetupRequest::Start(Box::new(setup), role, Box::new(placement)),
+                ORDER_TIMEOUT,
+            )
             .await
         {
             self.kill(&problem.message).await;
         }
+    }
+
+    pub fn account(&self) -> Account {
+        self.launcher.account.of_owner(&self.home.path)
     }
 
     pub async fn limit(&self, policy: Policy) {
@@ -174,7 +176,7 @@ impl Compute {
             .map_err(|error| Problem::unavailable(format!("the compute's agent does not answer: {error}")))?
     }
 
-    pub async fn call(&self, request: &Request, limit: Duration) -> Reply {
+    pub async fn call(&self, request: &impl Serialize, limit: Duration) -> Reply {
         let report: Report = self.exchange(request, limit).await?;
         let mut seen = self.seen.lock();
         if seen.report.phase != Phase::Ended {

@@ -4,34 +4,44 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use agent::jobs::messages::{JobReply, JobRequest};
-use agent::messages::{Alteration, Order, Report, Spec, StartAs};
-use agent::protocol::{ALTER_TIMEOUT, ORDER_TIMEOUT, Placement, Request};
+use agent::messages::{Alteration, Order, Report, Setup, Spec, StartAs};
+use agent::protocol::{ALTER_TIMEOUT, ORDER_TIMEOUT, Placement, Request, SetupRequest};
 use anyhow::{Context, ensure};
-use api::Problem;
+use api::{Finding, Problem};
 use async_trait::async_trait;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use types::{PgMajor, VolumeId};
 use uuid::Uuid;
 
 use super::account::{Account, Launcher};
+use super::accounts::{Accounts, is_separate};
 use super::caches::{Caches, Kept};
 use super::cgroups::Groups;
 use super::compute::Compute;
+use super::disk::{Space, fill_reserve};
 use super::files::{Files, Home, HomeState, create_passage};
 use super::installations::{self, Installation};
 use crate::driver::Driver;
+use crate::service::{DISK_CHECK, ISOLATION_CHECK, problem};
+
+/// How often to look at the free space.
+const DISK_INTERVAL: Duration = Duration::from_secs(2);
+const STILL_SHARED: &str = "its computes still run under the account that they share with other databases";
+const SEPARATE_REMEDY: &str =
+    "stop and start the database; one with tablespaces needs the steps in the manual's page on security";
 
 pub struct Options {
     pub data_dir: PathBuf,
     pub agent: PathBuf,
     /// Not used.
     pub quorumctl: PathBuf,
-    /// The computes' account, if the supervisor is root.
+    /// The account of computes that have none of their database, if the supervisor is root.
     pub user: String,
     pub host: String,
     pub ports: RangeInclusive<u16>,
@@ -54,6 +64,7 @@ struct Machine {
     options: Options,
     files: Files,
     launcher: Launcher,
+    accounts: Arc<Accounts>,
     installations: Vec<Installation>,
     parents: Groups,
     warnings: Vec<String>,
@@ -79,28 +90,39 @@ struct VolumeWork {
 }
 
 impl Processes {
-    /// Adopts the computes that run. Must be called within a runtime.
+    /// Adopts the computes that run. All share one account. Must be called within a runtime.
     ///
     /// # Errors
     /// The account, a program, the address or the directory cannot be used, or the account can read a secret.
     pub fn new(options: Options) -> anyhow::Result<Processes> {
+        Processes::open(options, false)
+    }
+
+    /// With `separates`, each database gets an account of its own, if the machine permits that.
+    pub(crate) fn open(options: Options, separates: bool) -> anyhow::Result<Processes> {
         let (files, account) = (Files::new(&options.data_dir)?, Account::find(&options.user)?);
         create_passage(&options.data_dir)?;
         create_passage(files.root())?;
         check(&options, &account)?;
-        let bin = files.root().join("bin");
+        let installations = installations::find(&options.installations)?;
+        let mut needed = vec![options.data_dir.clone()];
+        needed.extend(installations.iter().map(|it| it.bin_directory.join("postgres")));
+        let accounts = Accounts::new(account.clone(), separates, &needed);
+        check(&options, &accounts.typical())?;
         let launcher = Launcher {
-            agent: account.provide(&options.agent, &bin)?,
+            agent: accounts
+                .typical()
+                .provide(&options.agent, &files.root().join("bin"))?,
             account,
         };
         pgdata::write_durably(&files.launcher(), &serde_json::to_vec(&launcher)?)?;
-        let mut warnings = Vec::new();
-        if launcher.account.is_shared() {
-            warnings.push(
-                "computes run under the supervisor's account and can read its keys, because it is not root"
-                    .to_owned(),
-            );
-        }
+        let mut warnings = Vec::from_iter(accounts.obstacle.as_ref().map(|obstacle| {
+            let reach = match launcher.account.is_shared() {
+                true => "the supervisor's account, and can read its keys and each other's data",
+                false => "one account, and can read each other's data",
+            };
+            format!("databases are not kept apart: their computes run under {reach}, because {obstacle}")
+        }));
         // Supervisors that share a machine begin at different ports.
         let offset = Uuid::new_v4().as_fields().0 as usize % options.ports.len();
         let state = State {
@@ -111,7 +133,8 @@ impl Processes {
             volumes: BTreeMap::new(),
         };
         let machine = Machine {
-            installations: installations::find(&options.installations)?,
+            installations,
+            accounts: Arc::new(accounts),
             parents: Groups::parents(options.cgroup.as_deref(), &mut warnings),
             options,
             files,
@@ -120,7 +143,9 @@ impl Processes {
             state: Mutex::new(state),
         };
         machine.adopt()?;
-        Ok(Processes(Arc::new(machine)))
+        let machine = Arc::new(machine);
+        tokio::spawn(keep_space(Arc::downgrade(&machine)));
+        Ok(Processes(machine))
     }
 
     async fn exclusively(
@@ -147,9 +172,53 @@ impl Driver for Processes {
         self.0.warnings.clone()
     }
 
+    fn findings(&self) -> Vec<Finding> {
+        let Machine {
+            options,
+            accounts,
+            warnings,
+            ..
+        } = &*self.0;
+        let mut findings = Vec::new();
+        if accounts.obstacle.is_some() {
+            let remedy =
+                "remove that cause and restart the supervisor, or host only databases that trust each other";
+            findings.push(problem(ISOLATION_CHECK, &warnings[0], remedy));
+        }
+        let computes = Vec::from_iter(self.0.state.lock().computes.values().cloned());
+        for compute in computes.iter().filter(|it| self.0.is_still_shared(it)) {
+            findings.push(Finding {
+                volume: Some(compute.home.volume.0),
+                ..problem(ISOLATION_CHECK, STILL_SHARED, SEPARATE_REMEDY)
+            });
+        }
+        findings.dedup();
+        findings.extend(Space::of(&options.data_dir).filter(Space::is_short).map(|space| {
+            let (free, all, directory) = (
+                space.free_bytes >> 20,
+                space.bytes >> 20,
+                options.data_dir.display(),
+            );
+            let message = format!("the disk of the supervisor and its computes has {free} of {all} MB free");
+            problem(
+                DISK_CHECK,
+                &message,
+                &format!("free space in {directory}, or enlarge its disk"),
+            )
+        }));
+        findings
+    }
+
     /// A compute whose agent has died is ended first.
     async fn reports(&self, volume: VolumeId) -> BTreeMap<u32, Report> {
-        let report = |compute: Arc<Compute>| async move { (compute.running.slot, compute.report().await) };
+        let report = |compute: Arc<Compute>| async move {
+            let mut report = compute.report().await;
+            let is_shared = self.0.is_still_shared(&compute);
+            report
+                .warnings
+                .extend(is_shared.then(|| format!("{STILL_SHARED}: {SEPARATE_REMEDY}")));
+            (compute.running.slot, report)
+        };
         join_all(self.0.computes_of(volume).into_iter().map(report))
             .await
             .into_iter()
@@ -157,18 +226,27 @@ impl Driver for Processes {
     }
 
     async fn start(&self, slot: u32, spec: &Spec, role: StartAs) -> Result<(), Problem> {
-        let (machine, spec) = (Arc::clone(&self.0), spec.clone());
-        self.exclusively(spec.volume, async move { machine.start(slot, spec, role).await })
-            .await
+        self.start_with(slot, &spec.clone().into(), role).await
+    }
+
+    async fn start_with(&self, slot: u32, setup: &Setup, role: StartAs) -> Result<(), Problem> {
+        let (machine, setup) = (Arc::clone(&self.0), setup.clone());
+        self.exclusively(setup.spec.volume, async move {
+            machine.start(slot, setup, role).await
+        })
+        .await
     }
 
     async fn configure(&self, slot: u32, spec: &Spec) -> Result<(), Problem> {
-        let compute = self.0.compute(spec.volume, slot)?;
+        self.configure_with(slot, &spec.clone().into()).await
+    }
+
+    async fn configure_with(&self, slot: u32, setup: &Setup) -> Result<(), Problem> {
+        let compute = self.0.compute(setup.spec.volume, slot)?;
         if !compute.has_ended() {
-            compute.limit(spec.policy.clone()).await;
-            compute
-                .call(&Request::Configure(Box::new(spec.clone())), ORDER_TIMEOUT)
-                .await?;
+            compute.limit(setup.spec.policy.clone()).await;
+            let request = SetupRequest::Configure(Box::new(setup.clone()));
+            compute.call(&request, ORDER_TIMEOUT).await?;
         }
         Ok(())
     }
@@ -229,7 +307,7 @@ impl Driver for Processes {
 
     async fn logs(&self, volume: VolumeId, lines: usize) -> Result<Vec<String>, Problem> {
         let files = self.0.files.clone();
-        tokio::task::spawn_blocking(move || files.read_log(volume, lines))
+        spawn_blocking(move || files.read_log(volume, lines))
             .await
             .map_err(Problem::unavailable)
     }
@@ -240,6 +318,25 @@ impl Driver for Processes {
             machine.forget(volume).await.map_err(Problem::unavailable)
         })
         .await
+    }
+}
+
+/// Drops the caches of sleeping databases, one at a time, while the disk is short of space. Ends with the driver.
+async fn keep_space(machine: Weak<Machine>) {
+    loop {
+        tokio::time::sleep(DISK_INTERVAL).await;
+        let Some(machine) = machine.upgrade() else { return };
+        let data_dir = machine.options.data_dir.clone();
+        let look = move || Space::of(&data_dir).inspect(|space| fill_reserve(&data_dir, space));
+        if spawn_blocking(look)
+            .await
+            .is_ok_and(|it| it.is_some_and(|space| space.is_short()))
+        {
+            let evicted = machine.state.lock().caches.evict();
+            evicted
+                .into_iter()
+                .for_each(|home| machine.keep_or_discard(home, None));
+        }
     }
 }
 
@@ -308,12 +405,24 @@ impl Machine {
             .collect()
     }
 
-    async fn start(&self, slot: u32, spec: Spec, role: StartAs) -> Result<(), Problem> {
-        let volume = spec.volume;
+    fn is_still_shared(&self, compute: &Compute) -> bool {
+        self.accounts.obstacle.is_none() && !compute.has_ended() && !is_separate(&compute.account())
+    }
+
+    async fn start(&self, slot: u32, setup: Setup, role: StartAs) -> Result<(), Problem> {
+        let Spec {
+            volume,
+            postgres,
+            ref name,
+            ..
+        } = setup.spec;
         if self.compute(volume, slot).is_ok() {
-            return Err(Problem::conflict(format!("compute {} exists", spec.name)));
+            return Err(Problem::conflict(format!("compute {name} exists")));
         }
-        let placement = self.place(&spec).map_err(Problem::unavailable)?;
+        let installation = self.installations.iter().find(|found| found.major == postgres);
+        let installation = installation
+            .ok_or_else(|| Problem::unavailable(format!("PostgreSQL {postgres} is not installed")))?;
+        let port = self.reserve_port().map_err(Problem::unavailable)?;
         let cache = if role == StartAs::Writer {
             self.state.lock().caches.take(volume)
         } else {
@@ -321,43 +430,56 @@ impl Machine {
         };
         let (home, kept) = cache.unzip();
         let home = home.unwrap_or_else(|| self.files.home(volume, Uuid::new_v4()));
-        match Compute::spawn(&self.launcher, &home, slot, placement.port, &self.parents) {
-            Ok(compute) => {
-                compute.start(spec, role, placement).await;
-                self.state
-                    .lock()
-                    .computes
-                    .insert((volume, slot), Arc::new(compute));
-                Ok(())
-            }
+        let spawned = self.prepare(&home).await.and_then(|account| {
+            Ok((
+                account,
+                Compute::spawn(&self.launcher, &home, slot, port, &self.parents)?,
+            ))
+        });
+        let (account, compute) = match spawned {
+            Ok(spawned) => spawned,
             Err(error) => {
-                self.state.lock().ports.remove(&placement.port);
+                self.state.lock().ports.remove(&port);
                 self.keep_or_discard(home, kept);
-                Err(Problem::unavailable(error))
+                return Err(Problem::unavailable(error));
             }
-        }
-    }
-
-    fn place(&self, spec: &Spec) -> anyhow::Result<Placement> {
-        let installation = self
-            .installations
-            .iter()
-            .find(|found| found.major == spec.postgres);
-        let installation =
-            installation.with_context(|| format!("PostgreSQL {} is not installed", spec.postgres))?;
-        let log_directory = self.files.log_directory(spec.volume);
-        create_passage(&self.files.volume(spec.volume))?;
-        self.launcher.account.create_directory(&log_directory)?;
-        Ok(Placement {
+        };
+        let placement = Placement {
             bin_directory: installation.bin_directory.clone(),
             quorumctl: PathBuf::new(),
-            account: self.launcher.account.name.clone(),
+            account: account.name,
             host: self.options.host.clone(),
-            port: self.reserve_port()?,
-            log_directory,
+            port,
+            log_directory: self.files.log_directory(volume),
             cpu_groups: None,
             parameters: BTreeMap::new(),
-        })
+        };
+        compute.start(setup, role, placement).await;
+        self.state
+            .lock()
+            .computes
+            .insert((volume, slot), Arc::new(compute));
+        Ok(())
+    }
+
+    /// Returns the account of a new compute, which then owns the home and the log. A home of another account keeps its content.
+    async fn prepare(&self, home: &Home) -> anyhow::Result<Account> {
+        let running = self
+            .computes_of(home.volume)
+            .into_iter()
+            .find(|it| !it.has_ended());
+        let (accounts, files, home) = (Arc::clone(&self.accounts), self.files.clone(), home.clone());
+        let prepare = move || {
+            let account = accounts.choose(home.volume, running.as_ref().map(|it| &it.home), Some(&home))?;
+            let log_directory = files.log_directory(home.volume);
+            create_passage(&files.volume(home.volume))?;
+            account.take_over(&log_directory, None)?;
+            account.create_directory(&log_directory)?;
+            let table = pgdata::presence_table_path(&home.path.join("data")).ok();
+            account.take_over(&home.path, table.filter(|table| table.exists()))?;
+            account.create_directory(&home.path).map(|()| account)
+        };
+        spawn_blocking(prepare).await?
     }
 
     fn reserve_port(&self) -> anyhow::Result<u16> {
@@ -422,6 +544,10 @@ impl Machine {
         let deletions = std::mem::take(&mut *self.work_of(volume).deletions.lock());
         deletions.join_all().await;
         self.state.lock().volumes.remove(&volume);
+        let accounts = Arc::clone(&self.accounts);
+        if let Err(error) = spawn_blocking(move || accounts.remove(volume)).await? {
+            tracing::warn!(%volume, "cannot remove the account: {error:#}");
+        }
         Ok(pgdata::remove_tree(&self.files.volume(volume))?)
     }
 }

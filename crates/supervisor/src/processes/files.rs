@@ -1,7 +1,7 @@
-//! The files of computes. Only the directories with a star belong to the computes' account.
+//! The files of computes. Only the directories with a star belong to a database's account.
 //!
 //! ```text
-//! computes/launcher.json       the account and the agent, for `stop-computes`
+//! computes/launcher.json       the shared account and the agent, for `stop-computes`
 //! computes/bin/                programs that the account cannot reach in their own place
 //! computes/VOLUME/log/       * the database's log
 //! computes/VOLUME/UUID/      * a home. It is never renamed, because its shared memory is found by its path

@@ -87,15 +87,19 @@ impl Service {
         let has_writer = volumes.has_writer(volume).await?;
         let (mut is_managed, mut sets_password) = (!has_writer, false);
         let source = match volumes.source(volume) {
-            Some(source) => volumes.source_record(&source).await?,
+            Some(source) => volumes.source_entry(&source).await?,
             None => None,
         };
         let earlier = volumes.earlier_record(volume).await?;
-        let model = source.as_ref().or(earlier.as_ref().map(|it| &it.record));
+        let model = source
+            .as_ref()
+            .map(|(record, _)| record)
+            .or(earlier.as_ref().map(|it| &it.record));
         record.superuser = model.map_or(DEFAULT_SUPERUSER, |it| &it.superuser).to_owned();
         record.policy = model.map(|it| it.policy.clone()).unwrap_or_default();
         match (source, earlier) {
-            (Some(source), _) => {
+            (Some((source, inherited)), _) => {
+                lifecycle = inherited;
                 record.password_generation = source.password_generation;
                 record.password_volume = Some(source.password_volume());
             }
@@ -119,18 +123,21 @@ impl Service {
                     helper: None,
                     ..kept
                 };
+                lifecycle.generations.owner = 0;
             }
             // Under another name, a copy would come to know the later passwords of its original.
             (
                 None,
                 Some(EarlierRecord {
                     record: original,
+                    lifecycle: inherited,
                     has_same_secret: true,
                     ..
                 }),
             ) if original.name == record.name && original.password_generation > 0 => {
                 record.password_generation = original.password_generation;
                 record.password_volume = Some(original.password_volume());
+                lifecycle = inherited.of_copy();
                 sets_password = !has_writer && volumes.source(volume).is_none();
             }
             _ => {}

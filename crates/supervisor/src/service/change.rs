@@ -103,6 +103,7 @@ impl Service {
                 newest.policy = newest.policy.clone().with(policy_change).unwrap_or(policy)
             };
             service.update(&database, apply).await?;
+            service.await_gateways(&database.record()).await;
             if let Some(quota_bytes) = quota_bytes {
                 volumes.set_quota(record.volume, quota_bytes).await?;
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use agent::messages::{Credentials, Phase, Report, Spec, StartAs};
+use agent::messages::{Phase, Report, Setup, Spec, StartAs};
 use api::Problem;
 use client::lease_clock;
 use tokio::time::{sleep, timeout};
@@ -33,7 +33,7 @@ struct Control<'a> {
     database: &'a Database,
     machine_cores: f64,
     /// The description that each compute has received last.
-    specs: BTreeMap<Slot, Spec>,
+    setups: BTreeMap<Slot, Setup>,
     /// The nodes list a writer for a moment after its end.
     last_writer: Option<ComputeId>,
     urgent_since: Option<Instant>,
@@ -49,7 +49,7 @@ pub(super) async fn run(parts: Arc<Parts>, database: Arc<Database>) {
         parts: &parts,
         database: &database,
         machine_cores: std::thread::available_parallelism().map_or(1, usize::from) as f64,
-        specs: BTreeMap::new(),
+        setups: BTreeMap::new(),
         last_writer: None,
         urgent_since: None,
         pending_restarts: Default::default(),
@@ -143,7 +143,7 @@ impl Control<'_> {
             lease: self.lease(&record, &computes),
             machine_cores: self.machine_cores,
         };
-        let (commands, status) = self.decide(&situation, round);
+        let (commands, mut status) = self.decide(&situation, round);
         let urgent_since = self.urgent_since.take().unwrap_or_else(Instant::now);
         let mut pause = match status.is_awake {
             false if computes.is_empty() => Duration::MAX,
@@ -157,7 +157,7 @@ impl Control<'_> {
             .meter
             .lock()
             .record(situation.now, &status, &database.listed_servers());
-        self.configure(&record, &computes).await;
+        status.is_configured = self.configure(&record, &computes).await;
         database.status.send_replace(status);
         for command in commands {
             if matches!(command, Command::Start(_, StartAs::Writer))
@@ -234,6 +234,7 @@ impl Control<'_> {
             is_held_elsewhere: situation.lease == Lease::Foreign && planner.is_writer_overdue(situation.now),
             problem,
             replica_problem: planner.replica_failure().map(str::to_owned),
+            is_configured: false,
         };
         (commands, status)
     }
@@ -264,10 +265,10 @@ impl Control<'_> {
         }
     }
 
-    fn spec(&self, record: &Record, slot: Slot) -> Result<Spec, Problem> {
-        let keys = &self.parts.keys;
+    fn setup(&self, record: &Record, slot: Slot) -> Result<Setup, Problem> {
+        let lifecycle = self.parts.volumes.lifecycle(record.volume);
         let may_succeed = self.database.planner.lock().may_succeed(slot);
-        Ok(Spec {
+        let spec = Spec {
             volume: record.volume,
             name: compute_name(record, slot),
             postgres: record.postgres,
@@ -276,34 +277,40 @@ impl Control<'_> {
             superuser: record.superuser.clone(),
             failover_priority: may_succeed.into(),
             policy: record.policy.clone(),
-            credentials: Credentials {
-                replication_password: keys.replication_password(record.password_volume()),
-                ..keys.credentials(record.volume).map_err(Problem::unavailable)?
-            },
-        })
+            credentials: self
+                .parts
+                .credentials(record, &lifecycle)
+                .map_err(Problem::unavailable)?,
+        };
+        let isolation = self.parts.isolation(&lifecycle);
+        Ok(Setup { spec, isolation })
     }
 
-    /// Passes on changes of policy, priority and credentials. After a failure, the next round tries again.
-    async fn configure(&mut self, record: &Record, computes: &BTreeMap<Slot, Report>) {
-        self.specs.retain(|slot, _| computes.contains_key(slot));
+    /// Passes on changes of policy, priority and credentials. Returns false after a failure, and the next round tries again.
+    async fn configure(&mut self, record: &Record, computes: &BTreeMap<Slot, Report>) -> bool {
+        self.setups.retain(|slot, _| computes.contains_key(slot));
+        let mut is_done = true;
         for (slot, report) in computes {
             if !matches!(report.phase, Phase::Stopping | Phase::Ended)
-                && let Ok(spec) = self.spec(record, *slot)
-                && self.specs.get(slot) != Some(&spec)
-                && self.parts.driver.configure(*slot, &spec).await.is_ok()
+                && let Ok(setup) = self.setup(record, *slot)
+                && self.setups.get(slot) != Some(&setup)
             {
-                self.specs.insert(*slot, spec);
+                match self.parts.driver.configure_with(*slot, &setup).await {
+                    Ok(()) => drop(self.setups.insert(*slot, setup)),
+                    Err(_) => is_done = false,
+                }
             }
         }
+        is_done
     }
 
     async fn execute(&mut self, record: &Record, command: Command) -> Result<(), Problem> {
         let (driver, volume) = (&self.parts.driver, record.volume);
         match command {
             Command::Start(slot, role) => {
-                let spec = self.spec(record, slot)?;
-                driver.start(slot, &spec, role).await?;
-                self.specs.insert(slot, spec);
+                let setup = self.setup(record, slot)?;
+                driver.start_with(slot, &setup, role).await?;
+                self.setups.insert(slot, setup);
                 Ok(())
             }
             Command::Order(slot, order) => driver.order(volume, slot, order).await,

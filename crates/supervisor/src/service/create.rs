@@ -324,14 +324,24 @@ impl Service {
                 )));
             }
             let _demand = database.writer_demand.add();
-            if let Some(quota_bytes) = quota_bytes {
-                // CREATE DATABASE fails above a quota. So a new cluster gets its quota afterwards, and a branch replaces its original's before.
-                if record.origin.is_none() {
-                    self.set_role(database, record.password_generation).await?;
-                }
+            // CREATE DATABASE fails above a quota. So a new cluster gets its quota afterwards, and a branch replaces its original's before.
+            if let (Some(quota_bytes), Some(_)) = (quota_bytes, &record.origin) {
                 self.parts.volumes.set_quota(record.volume, quota_bytes).await?;
             }
-            self.set_password(database, record.password_generation).await?;
+            self.set_role(database, record.password_generation).await?;
+            if let (Some(quota_bytes), None) = (quota_bytes, &record.origin) {
+                self.parts.volumes.set_quota(record.volume, quota_bytes).await?;
+            }
+            let owner = match self.set_owner(database, lifecycle.generations.owner).await {
+                Ok(()) => lifecycle.generations.owner,
+                // The agent in an image of an earlier release does not know that role.
+                Err(_) if record.binding.image.is_some() && record.origin.is_none() => 0,
+                Err(problem) => return Err(problem),
+            };
+            self.update_all(database, |record, lifecycle| {
+                (record.stage, lifecycle.generations.owner) = (Stage::Ready, owner);
+            })
+            .await?;
             // The last survey may be older than the volume. If this one fails, a later one provides the layout.
             drop(self.parts.volumes.current_layout(record.volume).await);
             tracing::info!(database = %record.name, volume = %record.volume, "created");

@@ -38,6 +38,8 @@ pub(super) struct Status {
     /// The reason why there is no writer, unless it is an ordinary start.
     pub problem: Option<String>,
     pub replica_problem: Option<String>,
+    /// Whether all computes have their present description.
+    pub is_configured: bool,
 }
 
 impl Status {

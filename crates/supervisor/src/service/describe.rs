@@ -80,7 +80,7 @@ impl Service {
         self.parts.volumes.storage(self.find(name).await?.volume).await
     }
 
-    /// Adds the databases that cannot start, or not with their parameters, or cannot grow, to the findings about the volumes.
+    /// Adds the databases that cannot start, or not with their parameters, or cannot grow, and the own findings, to those about the volumes.
     pub async fn doctor(&self) -> Result<Diagnosis, Problem> {
         let mut diagnosis = self.parts.volumes.doctor().await?;
         for database in self.all() {
@@ -106,6 +106,7 @@ impl Service {
                     remedy: Some(format!("see `quorumctl database logs {}`", database.name)),
                 }));
         }
+        diagnosis.findings.extend(self.own_findings());
         Ok(diagnosis)
     }
 
@@ -118,7 +119,8 @@ impl Service {
             volume: record.volume.0,
             uri: self.uri(record, "", password.as_deref()),
             reader_uri: self.uri(record, READER_SUFFIX, password.as_deref()),
-            gateway_key: (!record.policy.is_managed).then(|| keys.gateway_key(record.volume)),
+            gateway_key: (!record.policy.is_managed)
+                .then(|| keys.gateway_key_of(record.volume, self.parts.generations(record.volume).secrets)),
         }
     }
 
@@ -139,11 +141,14 @@ impl Service {
                 .map(|problem| format!("a replica has failed: {problem}")),
         );
         warnings.extend(status.fallback());
+        warnings.extend(self.outdated_gateways(&record));
         if record.policy.is_managed {
             warnings.extend(self.parts.driver.warnings());
         }
         if status.is_awake
-            && let Err(error) = self.parts.keys.credentials(record.volume)
+            && let Err(error) = self
+                .parts
+                .credentials(&record, &self.parts.volumes.lifecycle(record.volume))
         {
             warnings.insert(format!("cannot renew the credentials: {error:#}"));
         }

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use agent::messages::APP;
+use api::DatabaseName;
 use url::{Host, Url};
 
 use crate::record::Record;
@@ -42,9 +43,20 @@ impl Endpoint {
             0 if !has_app_role => (record.superuser.replace('%', "%25"), "postgres"),
             _ => (APP.to_owned(), APP),
         };
+        self.uri_of(&record.name, &role, database, suffix, password)
+    }
+
+    pub(super) fn uri_of(
+        &self,
+        name: &DatabaseName,
+        role: &str,
+        database: &str,
+        suffix: &str,
+        password: Option<&str>,
+    ) -> String {
         let mut uri = self.base.clone();
         uri.set_path(database);
-        uri.set_username(&format!("{role}.{}{suffix}", record.name))
+        uri.set_username(&format!("{role}.{name}{suffix}"))
             .and_then(|()| uri.set_password(password))
             .expect("the URI has a host");
         uri.into()

@@ -135,7 +135,7 @@ impl Service {
                     return state.outcome.clone().unwrap_or(Ok(())).map(|()| state);
                 }
                 Ok(_) => answered_at = Instant::now(),
-                Err(problem) if answered_at.elapsed() >= MAX_SILENCE || job == Job::RestoreRights => {
+                Err(problem) if answered_at.elapsed() >= MAX_SILENCE || job.is_brief() => {
                     return Err(problem);
                 }
                 Err(_) => {}

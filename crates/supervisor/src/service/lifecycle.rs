@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use agent::messages::{DirectClients, DiskBudget};
 use api::{DatabaseDetails, DatabaseName, LifecycleChange, Problem};
 use types::VolumeId;
 
 use super::Service;
 use super::change::require_complete;
-use super::database::Database;
+use super::database::{Database, OPERATION_TIMEOUT};
 use super::meter::now_ms;
 use crate::lifecycle::{Content, Lifecycle, Relative};
 use crate::record::{Record, Stage};
+use crate::volumes::check_quota;
 
 const MAX_PERIOD_MS: u64 = 3650 * 86_400_000;
 
@@ -30,7 +32,15 @@ impl Service {
     #[doc(hidden)]
     pub fn lifecycle(&self, name: &DatabaseName, volume: VolumeId) -> api::Lifecycle {
         let lifecycle = self.parts.volumes.lifecycle(volume);
+        let isolation = self.parts.isolation(&lifecycle);
         api::Lifecycle {
+            allows_direct_clients: isolation.direct_clients != DirectClients::Refused,
+            local_disk_bytes: match isolation.disk_budget {
+                DiskBudget::Quarter => None,
+                DiskBudget::Unlimited => Some(0),
+                DiskBudget::Bytes(bytes) => Some(bytes),
+            },
+            owner_generation: lifecycle.generations.owner,
             operation: self.operation_of(name, &lifecycle),
             is_protected: lifecycle.is_protected,
             is_placeholder: lifecycle.is_placeholder,
@@ -61,6 +71,11 @@ impl Service {
         change: LifecycleChange,
     ) -> Result<api::Database, Problem> {
         check_period(change.expires_after_ms)?;
+        if check_quota(change.local_disk_bytes).is_err() {
+            return Err(Problem::invalid(
+                "invalid local disk: expected at least 1 MB, or 0 for no limit",
+            ));
+        }
         self.in_turn(name, move |service, name| async move {
             let database = service.find(&name).await?;
             let (record, present) = (database.record(), service.parts.volumes.lifecycle(database.volume));
@@ -86,8 +101,12 @@ impl Service {
             }
             let apply = |_: &mut Record, lifecycle: &mut Lifecycle| {
                 (lifecycle.is_protected, lifecycle.expires_at_ms) = (is_protected, expires_at_ms);
+                lifecycle.allows_direct_clients = change.allows_direct_clients.or(lifecycle.allows_direct_clients);
+                lifecycle.local_disk_bytes = change.local_disk_bytes.or(lifecycle.local_disk_bytes);
             };
             service.update_all(&database, apply).await?;
+            // After this round, the computes have the new restrictions.
+            database.wait(OPERATION_TIMEOUT, |_| Some(())).await;
             service.show(&name).await
         })
         .await

@@ -7,6 +7,7 @@ use futures::future::join_all;
 
 use super::Service;
 use super::database::Database;
+use crate::lifecycle::Lifecycle;
 use crate::record::{Record, Stage};
 
 /// How often to check whether the password of a follower's source has been replaced.
@@ -36,6 +37,7 @@ impl Service {
                     .map(|database| self.note_other_regions(database)),
             )
             .await;
+            self.resume_rotations();
             let records = self.all().into_iter().map(|database| database.record());
             // The relay reports a source that does not answer.
             join_all(records.map(|record| self.copy_password(record, SOURCE_TIMEOUT))).await;
@@ -59,7 +61,7 @@ impl Service {
         }
     }
 
-    /// Takes over a later password from the source, or from the former primary, which may have set one just before a switchover.
+    /// Takes over later passwords and secrets from the source, or from the former primary, which may have set one just before a switchover.
     pub(super) async fn copy_password(&self, own: Record, timeout: Duration) -> Result<(), Problem> {
         let volumes = &self.parts.volumes;
         let source = match volumes.source(own.volume) {
@@ -67,17 +69,26 @@ impl Service {
             source => source,
         };
         if let Some(source) = source
-            && let Ok(found) = tokio::time::timeout(timeout, volumes.source_record(&source)).await
-            && let Some(theirs) = found?
-            && theirs.password_generation > own.password_generation
+            && let Ok(found) = tokio::time::timeout(timeout, volumes.source_entry(&source)).await
+            && let Some((theirs, Lifecycle { generations, .. })) = found?
+            && let present = self.parts.generations(own.volume)
+            && (theirs.password_generation > own.password_generation
+                || present.merged(generations) != present)
         {
-            let copy = move |record: &mut Record| {
-                if record.volume == own.volume && record.password_generation < theirs.password_generation {
+            let copy = move |record: &mut Record, lifecycle: &mut Lifecycle| {
+                if record.volume != own.volume {
+                    return;
+                }
+                lifecycle.generations = lifecycle.generations.merged(generations);
+                if record.password_generation < theirs.password_generation {
                     record.password_generation = theirs.password_generation;
                     record.password_volume = Some(theirs.password_volume());
                 }
             };
-            self.amend(&own.name, copy).await?;
+            self.in_turn(&own.name, |service, name| async move {
+                service.update_all(&*service.find(&name).await?, copy).await
+            })
+            .await?;
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use types::VolumeId;
 
 use super::database::Database;
+use super::gateways::Gateways;
 use super::runs::Runs;
 use super::turns::{Turn, Turns};
 use super::{Endpoint, control};
@@ -58,6 +59,7 @@ pub struct Service {
     pub(super) registry: watch::Sender<Registry>,
     pub(super) adoptions: Arc<Turn>,
     pub(super) runs: Arc<Runs>,
+    pub(super) gateways: Gateways,
     turns: Turns,
 }
 
@@ -69,6 +71,7 @@ impl Service {
             registry: watch::Sender::default(),
             adoptions: Arc::default(),
             runs: Arc::default(),
+            gateways: Gateways::default(),
             turns: Turns::default(),
         };
         service.follow_volumes();

@@ -190,6 +190,8 @@ impl Service {
             if old.password_generation > 0 {
                 self.set_role(next, old.password_generation).await?;
             }
+            self.set_owner(next, self.parts.generations(old.volume).owner)
+                .await?;
         }
         next.await_stop().await
     }
@@ -296,7 +298,7 @@ impl Service {
                     of: new.name.clone(),
                     until_ms,
                 }),
-                ..Lifecycle::default()
+                ..lifecycle.of_copy()
             };
         };
         let former_turn = self.turn(&former_name).await;

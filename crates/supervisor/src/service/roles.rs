@@ -27,12 +27,10 @@ impl Service {
             self.installed(Some(postgres.into()))?,
             Policy::default(),
         );
-        let mut lifecycle = Lifecycle {
-            has_other_regions: true,
-            ..Lifecycle::default()
-        };
+        let mut lifecycle = Lifecycle::default();
         record.password_generation = 0;
-        if let Some(theirs) = volumes.source_record(&source).await? {
+        if let Some((theirs, inherited)) = volumes.source_entry(&source).await? {
+            lifecycle = inherited;
             (record.password_generation, record.password_volume) =
                 (theirs.password_generation, Some(theirs.password_volume()));
             (record.superuser, record.policy) = (
@@ -44,6 +42,7 @@ impl Service {
             );
             lifecycle.has_app_role = theirs.password_generation > 0;
         }
+        lifecycle.has_other_regions = true;
         let effects = vec![format!(
             "The new database {name} follows {of} ({}), with its policy and its roles. It serves readers until a switchover.",
             source.volume
@@ -187,7 +186,7 @@ impl Service {
                 until_ms: now_ms(),
             }),
             predecessor: volumes.lifecycle(old.volume).predecessor,
-            ..Lifecycle::default()
+            ..volumes.lifecycle(old.volume).of_copy()
         };
         volumes.save_all(&kept, lifecycle).await?;
         volumes.align_name(kept.volume, &kept.name).await?;

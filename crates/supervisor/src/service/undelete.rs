@@ -58,7 +58,7 @@ fn revived(name: &DatabaseName, last: &Archived, data: &Record) -> (Record, Life
         has_app_role: last.lifecycle.has_app_role,
         locale: last.lifecycle.locale.clone(),
         requests: last.lifecycle.requests.clone(),
-        ..Lifecycle::default()
+        ..last.lifecycle.of_copy()
     };
     let uri = if record.password_generation == 0 {
         "Its roles have their former passwords."
@@ -74,6 +74,7 @@ fn revived(name: &DatabaseName, last: &Archived, data: &Record) -> (Record, Life
             record.password_volume,
             lifecycle.has_app_role,
         ) = (0, None, true);
+        lifecycle.generations.owner = 0;
         "Its former URI works, but this supervisor has other keys, and can print a password only after reset-password."
     };
     (record, lifecycle, uri)

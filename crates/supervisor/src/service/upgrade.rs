@@ -194,7 +194,7 @@ impl Service {
         let token = |volume| {
             self.parts
                 .keys
-                .credentials(volume)
+                .credentials_of(volume, self.parts.generations(volume).secrets)
                 .map(|it| it.token)
                 .map_err(Problem::unavailable)
         };
@@ -205,7 +205,14 @@ impl Service {
             old_bin_directory: self.parts.driver.bin_directory(old.postgres),
         });
         match self.run_job(attempt, worker, job).await {
-            Ok(state) => Ok((next, state.seconds)),
+            Ok(state) => {
+                // A compute's token does not permit this.
+                let volumes = &self.parts.volumes;
+                if let Some(quota_bytes) = volumes.current_layout(old.volume).await?.quota_bytes {
+                    volumes.set_quota(next.volume, quota_bytes).await?;
+                }
+                Ok((next, state.seconds))
+            }
             // The job's programs may still run, and the volume may have a part of the data.
             Err(problem) => {
                 for relative in Relative::HELPERS {

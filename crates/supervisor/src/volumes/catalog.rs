@@ -250,10 +250,10 @@ impl EarlierRecord {
     }
 }
 
-/// Returns the record of a volume on other nodes, and whether its passwords come from the secret with this fingerprint.
-pub fn foreign_record(located: &LocatedVolume, fingerprint: &str) -> Option<(Record, bool)> {
-    let Stored { record, keys, .. } = serde_json::from_slice(&located.record()?.content).ok()?;
-    (record.volume == located.volume).then_some((record, keys == fingerprint))
+/// Returns the record of a volume on other nodes.
+pub fn foreign_record(located: &LocatedVolume, fingerprint: &str) -> Option<EarlierRecord> {
+    EarlierRecord::parse(&located.record()?.content, fingerprint)
+        .filter(|it| it.record.volume == located.volume)
 }
 
 /// Whether a rejoin has given the volume's name to its successor, and deleted most of it.

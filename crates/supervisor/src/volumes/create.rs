@@ -23,7 +23,7 @@ use super::handle::OTHER_KEYS_REMEDY;
 use super::layout::WantedShares;
 use super::point_in_time::resolve_time;
 use super::survey::Survey;
-use crate::lifecycle::Lifecycle;
+use crate::lifecycle::{Generations, Lifecycle};
 use crate::record::{Record, Stage};
 
 /// The complete copies with which a clone or a restore counts as finished.
@@ -101,6 +101,10 @@ impl Volumes {
         let count = shares.map_or(ShareCount::ONE, |wanted| wanted.count);
         let lifecycle = Lifecycle {
             locale,
+            generations: Generations {
+                owner: 1,
+                ..Generations::default()
+            },
             ..Lifecycle::default()
         };
         self.establish(record, lifecycle, Source::Empty, Some(count))
@@ -122,7 +126,10 @@ impl Volumes {
             origin.time.clone_from(&time);
         }
         let source = time.map_or(Source::Present(original), |time| Source::Past(original, time));
-        self.establish(record, Lifecycle::default(), source, None).await
+        // The data may be that of a former state.
+        let model = record.origin.as_ref().map_or(original, |it| VolumeId(it.volume));
+        self.establish(record, self.lifecycle(model).of_copy(), source, None)
+            .await
     }
 
     /// Without `shares`, the volume has those of its source.

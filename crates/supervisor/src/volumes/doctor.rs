@@ -17,6 +17,16 @@ const MAX_AGE: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_mins(2);
 
 impl Volumes {
+    /// Whether a node has an archive, for which the supervisor has no key.
+    pub(crate) fn lacks_archive_key(&self) -> bool {
+        let survey = self.0.last_survey.lock().clone();
+        let mut nodes = survey
+            .iter()
+            .flat_map(|it| &it.reports)
+            .filter_map(|it| it.status());
+        self.archive().archive_key.is_none() && nodes.any(|node| node.has_archive == Some(true))
+    }
+
     /// Examines all nodes and volumes. Opens no segment.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use types::{SourceVolume, VolumeId};
 use super::Volumes;
 use super::catalog::foreign_record;
 use super::survey::Survey;
+use crate::lifecycle::{Generations, Lifecycle};
 use crate::record::Record;
 
 impl Volumes {
@@ -37,6 +38,14 @@ impl Volumes {
     /// # Errors
     /// `unavailable` unless a read quorum of the source answers.
     pub async fn source_record(&self, source: &SourceVolume) -> Result<Option<Record>, Problem> {
+        Ok(self.source_entry(source).await?.map(|(record, _)| record))
+    }
+
+    /// Also returns the lifecycle of a new follower.
+    pub(crate) async fn source_entry(
+        &self,
+        source: &SourceVolume,
+    ) -> Result<Option<(Record, Lifecycle)>, Problem> {
         let failure = |reason: String| {
             Problem::unavailable(format!(
                 "cannot read the source volume {}: {reason}; check the link, and the supervisor's --source-credentials",
@@ -49,13 +58,13 @@ impl Volumes {
             return Err(failure("too few of its nodes answer".to_owned()));
         }
         let found = foreign_record(&located, &self.0.keys.fingerprint());
-        Ok(found.map(|(record, has_same_secret)| match has_same_secret {
-            true => record,
-            false => Record {
-                password_generation: 0,
-                password_volume: None,
-                ..record
-            },
+        Ok(found.map(|found| {
+            let (mut record, mut lifecycle) = (found.record, found.lifecycle.of_copy());
+            if !found.has_same_secret {
+                (record.password_generation, record.password_volume) = (0, None);
+                lifecycle.generations = Generations::default();
+            }
+            (record, lifecycle)
         }))
     }
 

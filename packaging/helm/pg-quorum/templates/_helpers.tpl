@@ -88,6 +88,11 @@ env:
 {{- end }}
 {{- end }}
 
+{{/* Not empty if the archive is encrypted with the operator's key. An installation from 0.2.0 has none, nor the value. */}}
+{{- define "pg-quorum.usesOwnArchiveKey" -}}
+{{ if and .url (not .keySecret) (not .unencrypted) }}true{{ end }}
+{{- end }}
+
 {{- define "pg-quorum.archiveMounts" -}}
 {{- if .secret }}
 - {name: archive, mountPath: /etc/pg_quorum/archive, readOnly: true}

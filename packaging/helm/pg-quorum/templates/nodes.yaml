@@ -91,6 +91,9 @@ spec:
             - {{ print "--archive=" (include "pg-quorum.text" .) | quote }}
             {{- end }}
             {{- include "pg-quorum.archiveArgs" $.Values.archive | indent 12 }}
+            {{- if include "pg-quorum.usesOwnArchiveKey" $.Values.archive }}
+            - --default-archive-key=/etc/pg_quorum/tls/archive.key
+            {{- end }}
             {{- range $name, $value := $nodes.settings }}
             {{- range kindIs "slice" $value | ternary $value (list $value) }}
             - {{ printf "--%s=%s" (replace "_" "-" $name) (include "pg-quorum.text" .) | quote }}

@@ -64,6 +64,9 @@ spec:
             - {{ printf "--region=%s=%s" $name (join "," $nodes) | quote }}
             {{- end }}
             {{- include "pg-quorum.archiveArgs" .Values.archive | indent 12 }}
+            {{- if include "pg-quorum.usesOwnArchiveKey" .Values.archive }}
+            - --default-archive-key
+            {{- end }}
           {{- include "pg-quorum.container" (list . $operator) | nindent 10 }}
           ports:
             - {name: https, containerPort: 7180}

@@ -27,6 +27,10 @@ pub struct ArchiveOptions {
     /// Encrypt the archive with the key in this file: 64 hexadecimal digits. Nothing can be restored without it.
     #[arg(long, value_name = "FILE")]
     archive_key: Option<PathBuf>,
+    /// Without --archive-key, use the key in this file if it exists. The Helm chart names the operator's here.
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip)]
+    default_archive_key: Option<PathBuf>,
     /// Keep what is needed to restore any moment of this many days, from 1 to 35 (default: 7d).
     #[arg(long, value_name = "DAYS")]
     archive_days: Option<Days>,
@@ -64,6 +68,7 @@ impl ArchiveOptions {
             .as_deref()
             .or(file.archive_credentials.as_deref());
         let key = self.archive_key.as_deref().or(file.archive_key.as_deref());
+        let key = key.or(self.default_archive_key.as_deref().filter(|path| path.exists()));
         let open = |url: &String, key: Option<&Path>| {
             let location = url.parse().map_err(|error| anyhow!("invalid archive: {error}"))?;
             anyhow::Ok(Archive::at(&location, credentials, key)?)

@@ -16,7 +16,7 @@ use super::survey::Survey;
 use super::{exits, json, openapi, reference};
 
 /// Commands and their arguments.
-pub const RUNS: [(&str, &str); 34] = [
+pub const RUNS: [(&str, &str); 35] = [
     ("database use", ""),
     ("database create", "shop"),
     ("database branch", "shop copy --time now"),
@@ -26,6 +26,7 @@ pub const RUNS: [(&str, &str); 34] = [
     ("database uri", "shop"),
     ("database logs", "shop"),
     ("database reset-password", "shop"),
+    ("database rotate", "shop"),
     ("database stop", "shop"),
     ("database start", "shop"),
     ("database failover", "shop"),

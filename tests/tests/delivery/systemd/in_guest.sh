@@ -21,7 +21,7 @@ process_of() { systemctl show --value --property MainPID "$1"; }
 has_limits() {
     local group
     group=/sys/fs/cgroup$(ask "SELECT pg_read_file('/proc/self/cgroup')" | sed -n 's/^0:://p')
-    [ "$(cat "$group/cpu.max" "$group/../memory.max")" = $'50000 100000\n1073741824' ]
+    [ "$(cat "$group/cpu.max" "$group"/../{memory.max,memory.swap.max,pids.max})" = $'50000 100000\n1073741824\n0\n1024' ]
 }
 
 systemctl --version | sed -n 1p
@@ -32,6 +32,14 @@ shop=$(grep -Pom1 'postgresql://\S+' manual.log)
 quorumctl database set shop --cpu 0.25:0.5 --memory 256MB:1GB --sleep-after never >set.log
 ask 'CREATE TABLE t AS SELECT generate_series(1, 1000) n'
 eventually has_limits
+other=$(quorumctl database create other)
+for attempt in "pg_ls_dir('$(ask 'SHOW data_directory')')" "pg_ls_dir('/var/lib/quorumd')" "pg_ls_dir('/var/lib/quorum-supervisor/keys')"; do
+    [[ $(psql -XAtqwc "SELECT $attempt" "$other" 2>&1 || true) == *'Permission denied'* ]]
+done
+test "$(getent passwd | grep -c 'pg_quorum volume')" = 2
+quorumctl database delete other --yes
+test "$(getent passwd | grep -c 'pg_quorum volume')" = 1
+echo 'each database has its own account'
 
 source script.sh
 test "$(ask 'SELECT sum(n) FROM t')" = 500500

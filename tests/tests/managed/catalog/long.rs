@@ -102,7 +102,10 @@ fn restore_from_archive(plain: bool) {
     let service = Service::start_with("catalog-archive", options);
     let shop = create_sleeper(&service, "shop");
     wait_until_closed(&service, "shop");
-    assert_eq!(failed_checks(&service), [""; 0]);
+    assert_eq!(
+        failed_checks(&service),
+        Vec::from_iter(plain.then_some("isolation"))
+    );
     let asleep = now();
     write_pages(&service, &shop);
     capture(

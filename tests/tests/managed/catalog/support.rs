@@ -67,10 +67,13 @@ pub fn wait_until_closed(service: &Service, name: &str) {
     wait_for("six closed copies", TIMEOUT, || is_closed(service, name));
 }
 
-/// Returns the checks that are not ok, apart from that of this machine's disk.
+/// Returns the checks that are not ok, apart from those of this machine's disk, and of the archive's key.
 pub fn failed_checks(service: &Service) -> Vec<String> {
     let findings = get::<Diagnosis>(service, "/v1/doctor").findings.into_iter();
-    let failed = findings.filter(|finding| finding.status != FindingStatus::Ok && finding.check != "disks");
+    let failed = findings.filter(|finding| {
+        finding.status != FindingStatus::Ok
+            && !["disks", "compute_disk", "encryption"].contains(&&*finding.check)
+    });
     failed.map(|finding| finding.check).collect()
 }
 

@@ -211,7 +211,13 @@ fn a_protected_database_stays_and_an_expired_one_goes() {
         assert_refused(&service, arguments, "protected");
     }
     await_volumes(&service, 2);
-    assert_eq!(details(&service, "kept").lifecycle, api::Lifecycle::default());
+    assert_eq!(
+        details(&service, "kept").lifecycle,
+        api::Lifecycle {
+            owner_generation: 1,
+            ..Default::default()
+        }
+    );
     service.run(&["set", "shop", "--protected=false"]);
     service.run(&["delete", "shop", "--yes"]);
     wait_for("one database", TIMEOUT, || names(&service) == ["kept"]);

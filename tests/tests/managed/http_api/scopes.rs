@@ -19,7 +19,7 @@ const ROLES: [(&str, &str); 3] = [
     (
         "operate",
         "access branch cancel_operation change change_lifecycle create cut_over delete download_dump end_download failover logs \
-         plan reset_password start start_operation stop upload_dump",
+         plan reset_owner_password reset_password rotate start start_operation stop upload_dump",
     ),
     ("all", "adopt audit create_token list_tokens revoke_token"),
 ];
@@ -31,7 +31,7 @@ fn create(service: &Service, name: &str, flags: &[&str]) -> String {
 }
 
 fn client(service: &Service, role: &str, databases: &str) -> Http {
-    let name = format!("{role}-{}", databases.len());
+    let name = format!("{role}-{}", databases.replace(['*', ','], "_"));
     Http::anonymous(service).bearer(&create(
         service,
         &name,
@@ -161,6 +161,10 @@ fn only_an_administrator_raises_capacity(owner: &Http) {
         (change, json!({"quota_bytes": 2_u64 << 30})),
         (change, json!({"quota_bytes": 0})),
         (change, json!({"shares": 2})),
+        (
+            "PATCH /v1/databases/team/lifecycle",
+            json!({"local_disk_bytes": 0}),
+        ),
         (branch, json!({"name": "new-1", "quota_bytes": 0})),
         (
             "POST /v1/databases",

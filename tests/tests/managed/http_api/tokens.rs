@@ -87,9 +87,18 @@ fn another_origin_gets_no_permission(service: &Service) {
 fn a_replaced_token_stops_working(service: &Service) {
     let (http, file) = (Http::anonymous(service), service.supervisor.admin_token_file());
     let old = token_in(&file);
-    let statuses = || [old.as_str(), "new", ""].map(|token| http.bearer(token).get("/v1/databases").status);
-    fs::write(&file, "\u{feff}new\r\n").unwrap();
+    let statuses = || {
+        [old.as_str(), "a-new-and-long-token", ""].map(|token| http.bearer(token).get("/v1/databases").status)
+    };
+    fs::write(&file, "\u{feff}a-new-and-long-token\r\n").unwrap();
     assert_eq!(statuses(), [401, 200, 401]);
+    fs::write(&file, "x").unwrap();
+    assert!(
+        http.bearer("x")
+            .get("/v1/databases")
+            .problem(401)
+            .contains("at least 16")
+    );
     fs::write(&file, "\n").unwrap();
     assert_eq!(statuses(), [401; 3]);
     fs::remove_file(&file).unwrap();

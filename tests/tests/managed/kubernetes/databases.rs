@@ -32,12 +32,11 @@ fn await_operation(cluster: &Installation, name: &str, kind: &str) {
 fn a_database_gives_a_uri_branches_restores_sleeps_and_wakes() {
     on_new_cluster(|cluster| {
         let s3 = S3Server::start_at(&deployment::seaweedfs().expect("SeaweedFS is installed"), HOST);
-        let [credentials, key] = [("credentials", s3.credentials(SECRET)), ("key", s3.key())]
-            .map(|(entry, file)| format!("--from-file={entry}={}", file.display()));
+        let credentials = format!("--from-file=credentials={}", s3.credentials(SECRET).display());
         cluster
             .plane
-            .kubectl(&["create", "secret", "generic", "s3", &credentials, &key]);
-        cluster.install(json!({"archive": {"url": "s3://backups/pg", "secret": "s3", "keySecret": "s3"}}));
+            .kubectl(&["create", "secret", "generic", "s3", &credentials]);
+        cluster.install(json!({"archive": {"url": "s3://backups/pg", "secret": "s3"}}));
         let machines = Vec::from_iter(
             cluster
                 .pods("node")
@@ -58,6 +57,21 @@ fn a_database_gives_a_uri_branches_restores_sleeps_and_wakes() {
         let verified = uri.replace("sslmode=require", "sslmode=verify-full&sslrootcert=shop.crt");
         cluster.psql(&verified, "CREATE TABLE t AS SELECT 1 AS a");
         let ledger = Workload::start(&uri).finish();
+
+        cluster.step("rotate the secrets, and limit the local disk");
+        let key = || cluster.psql(&uri, "SELECT pg_read_file('../gateway.key')");
+        let before = key();
+        cluster.apply("shop", json!({"rotation": "1", "localDisk": "1Gi"}));
+        assert_ne!(key(), before);
+        assert_eq!(
+            cluster.quorumctl("show shop")["lifecycle"]["local_disk_bytes"],
+            1 << 30
+        );
+        assert_eq!(cluster.psql(&uri, "SHOW pg_quorum.direct_clients"), "none");
+        assert_eq!(
+            cluster.psql(&cluster.secret("shop", "owner-uri"), "SELECT current_user"),
+            "owner"
+        );
 
         let staging = cluster.apply("staging", sleepy(json!({"source": {"database": "shop"}})));
         ledger.check(&mut connect(&staging));
@@ -123,6 +137,19 @@ fn a_database_gives_a_uri_branches_restores_sleeps_and_wakes() {
             copy
         );
         ledger.check(&mut connect(&copy));
+        let without_key = archive::Archive::at(
+            &"s3://backups/pg".parse().unwrap(),
+            Some(&s3.credentials(SECRET)),
+            None,
+        );
+        let refusal = tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let archive = without_key.unwrap();
+            archive
+                .open(archive.volumes().await.unwrap()[0].volume)
+                .await
+                .unwrap_err()
+        });
+        assert!(refusal.to_string().contains("is encrypted"), "{refusal}");
     });
 }
 

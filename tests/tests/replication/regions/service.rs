@@ -360,6 +360,20 @@ fn a_switchover_keeps_parameters_quota_and_password() {
     });
     assert_eq!(east.psql(&source.uri, "SELECT count(*) FROM t"), "2");
 
+    // The follower's replica has another account, and learns of the new password a little later.
+    assert!(west.refused(&["rotate", "shop"]).contains("has no writer"));
+    let ident = east.directory().join("pg_ident.conf");
+    std::fs::write(&ident, "staff alice app\n").unwrap();
+    east.run(&["set", "shop", "--ident", ident.to_str().unwrap()]);
+    east.run(&["rotate", "shop"]);
+    west.psql(&follower.reader_uri, "INSERT INTO t VALUES (3)");
+    wait_for_value(
+        west,
+        &follower.reader_uri,
+        "SELECT count(*) FROM pg_ident_file_mappings",
+        "2",
+    );
+
     wait_until_streaming(west);
     pair.wait_for_archive(west);
     east.run(&["reset-password", "shop"]);

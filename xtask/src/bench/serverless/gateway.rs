@@ -27,6 +27,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     figures.fact("pgbouncer", version.lines().next().unwrap_or_default())?;
     let mut service = Service::start(bench)?;
     let ours = service.create_filled("shop", SCALE, "--sleep-after=never")?;
+    service.database(&["set", "shop", "--direct"])?;
     let peer = start_pgbouncer(&mut service, &pgbouncer, &ours)?;
     let uris = [ours, peer];
     for uri in &uris {

@@ -2,6 +2,7 @@
 
 pub mod gateway;
 pub mod moves;
+pub mod neighbor;
 pub mod restores;
 mod service;
 pub mod sleepers;

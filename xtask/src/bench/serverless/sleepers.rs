@@ -63,8 +63,8 @@ fn memory_kb(service: &Service) -> Result<[f64; 4]> {
         "/dev/shm",
         "-maxdepth",
         "1",
-        "-user",
-        &service.supervisor.compute_account.name,
+        "-uid",
+        &format!("+{}", deployment::FIRST_DATABASE_USER - 1),
     ]);
     // The exit status is ignored, because other users' files may disappear meanwhile.
     let sizes = String::from_utf8(find.args(["-printf", "%k\n"]).output()?.stdout)?;

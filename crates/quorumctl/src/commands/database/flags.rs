@@ -54,6 +54,9 @@ pub enum Request {
         /// The major version of PostgreSQL [default: the supervisor's first installation]
         #[arg(long, value_name = "VERSION")]
         postgres: Option<u32>,
+        /// Print the URI of the role owner, which is no superuser
+        #[arg(long)]
+        owner: bool,
         #[command(flatten)]
         locale: LocaleFlags,
         #[command(flatten)]
@@ -155,7 +158,15 @@ pub enum Request {
         to: Option<String>,
     },
     /// Replace the password of a database's URI, and print the new URI
-    ResetPassword(Named),
+    ResetPassword {
+        /// The database
+        name: DatabaseName,
+        /// Replace that of the role owner instead, and create this role if it is missing
+        #[arg(long)]
+        owner: bool,
+    },
+    /// Replace the secrets that a database's superuser can read on its computes; no session ends
+    Rotate(Named),
     /// Delete a database and its data; its branches stay
     Delete {
         /// The database
@@ -171,6 +182,9 @@ pub enum Request {
         /// Print the URI for readers
         #[arg(long)]
         reader: bool,
+        /// Print the URI of the role owner, which is no superuser
+        #[arg(long)]
+        owner: bool,
     },
 }
 
@@ -202,6 +216,13 @@ pub struct LifecycleFlags {
     /// Delete the database after this time, such as 7d, or never
     #[arg(long, value_name = "DURATION", value_parser = parse_idle_time)]
     expires: Option<u64>,
+    /// Let clients from the networks of --allow connect to the computes' own ports, past the gateway
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(value_parser = BoolishValueParser::new(), require_equals = true)]
+    direct: Option<bool>,
+    /// Limit each compute's temporary files and unlogged tables [default: a quarter of its disk]
+    #[arg(long, value_name = "SIZE|none")]
+    local_disk: Option<QuotaFlag>,
 }
 
 impl LifecycleFlags {
@@ -213,6 +234,8 @@ impl LifecycleFlags {
         let change = LifecycleChange {
             is_protected: self.protected,
             expires_after_ms: self.expires,
+            allows_direct_clients: self.direct,
+            local_disk_bytes: quota_bytes(self.local_disk),
         };
         Ok(Some(change).filter(|change| *change != LifecycleChange::default()))
     }
@@ -313,7 +336,7 @@ pub struct SetFlags {
 }
 
 impl SetFlags {
-    /// Returns `None` if only the protection or the expiry changes.
+    /// Returns `None` if only the lifecycle changes.
     pub fn change(&self) -> Result<Option<Change>> {
         let assigned = self
             .parameters

@@ -12,3 +12,5 @@ mod transfers;
 
 pub use flags::DatabaseCommand;
 pub use requests::run;
+pub(super) use supervisors::SupervisorFlags;
+pub(super) use text::printable;

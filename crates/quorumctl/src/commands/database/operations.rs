@@ -157,7 +157,7 @@ impl Session {
         let name = &operation.database;
         let uri = async |name| {
             let access: Access = self.client.call(Method::GET, &path(name, "/access")).await?;
-            anyhow::Ok(text::uri(&access))
+            anyhow::Ok(format!("{}\n", access.uri))
         };
         let summary = match (&operation.action, operation.awaits) {
             (_, Some(Awaited::Cutover)) => format!(

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, anyhow, ensure};
 use api::{
-    Access, Adopt, Branch, Client, CreateRequest, DatabaseDetails, DatabaseName, Failover, LifecycleChange,
-    Logs, Method, Rename, Reset, Restore, State,
+    AccessDetails, Adopt, ApiToken, Branch, Client, CreateRequest, DatabaseDetails, DatabaseName, Failover,
+    LifecycleChange, Logs, Method, Rename, Reset, Restore, State, TokenRole,
 };
 use serde::Serialize;
 
@@ -61,12 +61,21 @@ impl Session {
             Request::Create {
                 name,
                 postgres,
+                owner,
                 locale,
                 storage,
                 policy,
                 lifecycle,
             } => {
                 let lifecycle = lifecycle.change()?;
+                // The limit is set after the creation, which should not happen if that is refused.
+                if lifecycle.as_ref().is_some_and(|it| it.local_disk_bytes.is_some()) {
+                    let token: ApiToken = client.call(Method::GET, "/v1/token").await?;
+                    ensure!(
+                        token.role == TokenRole::Admin,
+                        "--local-disk needs a token with the role admin"
+                    );
+                }
                 let body = CreateRequest {
                     locale: locale.get(),
                     name: name.clone(),
@@ -78,7 +87,7 @@ impl Session {
                 };
                 let access = client.send(Method::POST, DATABASES, &body).await?;
                 self.complete_creation(name, lifecycle).await?;
-                self.print(access, text::uri)
+                self.print_uri(access, *owner, false)
             }
             Request::Branch {
                 original,
@@ -109,7 +118,7 @@ impl Session {
                         "quorumctl database set {name} pg_quorum.allow_workers=on"
                     ));
                 }
-                self.print(access, text::uri)
+                self.print_uri(access, false, false)
             }
             Request::Restore {
                 name,
@@ -173,14 +182,24 @@ impl Session {
                 let database = client.send(Method::POST, &path(name, "/failover"), &body).await?;
                 self.print(database, text::state)
             }
-            Request::ResetPassword(Named { name }) => {
-                let access = client.call(Method::POST, &path(name, "/password")).await?;
-                self.print(access, text::uri)
+            Request::ResetPassword { name, owner } => {
+                let route = if *owner { "/owner-password" } else { "/password" };
+                self.print_uri(
+                    client.call(Method::POST, &path(name, route)).await?,
+                    *owner,
+                    false,
+                )
+            }
+            Request::Rotate(Named { name }) => {
+                let database: DatabaseDetails = client.call(Method::POST, &path(name, "/rotation")).await?;
+                self.print(database, |_| {
+                    format!("Database {name} has new secrets. Its URIs stay.\n")
+                })
             }
             Request::Delete { name, yes } => self.delete(name, *yes).await,
-            Request::Uri { name, reader } => {
+            Request::Uri { name, reader, owner } => {
                 let access = client.call(Method::GET, &path(name, "/access")).await?;
-                self.print(access, if *reader { text::reader_uri } else { text::uri })
+                self.print_uri(access, *owner, *reader)
             }
         }
     }
@@ -191,6 +210,20 @@ impl Session {
         } else {
             print_text(&text::printable(&format(&answer)))
         }
+    }
+
+    pub(super) fn print_uri(&self, details: AccessDetails, is_owner: bool, is_reader: bool) -> Result<()> {
+        let uri = match (is_owner, is_reader) {
+            (false, false) => Some(details.access.uri.clone()),
+            (false, true) => Some(details.access.reader_uri.clone()),
+            (true, false) => details.owner_uri.clone(),
+            (true, true) => details.owner_reader_uri.clone(),
+        };
+        let uri = uri.with_context(|| {
+            let name = &details.access.name;
+            format!("database {name} has no role owner: create it with `quorumctl database reset-password {name} --owner`")
+        })?;
+        self.print(details, |_| format!("{uri}\n"))
     }
 
     pub(super) async fn show(&self, name: &DatabaseName) -> Result<DatabaseDetails> {
@@ -229,7 +262,9 @@ impl Session {
     async fn complete_creation(&self, name: &DatabaseName, change: Option<LifecycleChange>) -> Result<()> {
         if let Some(change) = change {
             let changed = self.change_lifecycle(name, &change).await;
-            changed.with_context(|| format!("database {name} exists, but lacks its protection or expiry"))?;
+            changed.with_context(|| {
+                format!("database {name} exists, but some of its flags have not been applied")
+            })?;
         }
         Ok(())
     }
@@ -246,8 +281,8 @@ impl Session {
             .as_ref()
             .map(std::path::absolute)
             .transpose()?;
-        let access: Access = self.client.send(Method::POST, "/v1/adoptions", &body).await?;
-        match (&access.gateway_key, file) {
+        let access: AccessDetails = self.client.send(Method::POST, "/v1/adoptions", &body).await?;
+        match (&access.access.gateway_key, file) {
             (Some(key), Some(file)) => {
                 pgdata::write_durably(&file, format!("{key}\n").as_bytes()).context(
                     "the volume was adopted, but its key could not be written; repeat the command",
@@ -269,7 +304,7 @@ impl Session {
             ),
             (None, None) => {}
         }
-        self.print(access, text::uri)
+        self.print_uri(access, false, false)
     }
 
     async fn delete(&self, name: &DatabaseName, is_confirmed: bool) -> Result<()> {

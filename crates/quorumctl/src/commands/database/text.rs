@@ -3,8 +3,8 @@
 use std::num::NonZeroU64;
 
 use api::{
-    Access, Action, ArchivedDatabase, Bounds, Compute, ComputeState, Database, DatabaseDetails, Layout,
-    Lifecycle, Operation, OperationState, Policy, Role, ShareCopies, Usage,
+    Action, ArchivedDatabase, Bounds, Compute, ComputeState, Database, DatabaseDetails, Layout, Lifecycle,
+    Operation, OperationState, Policy, Role, ShareCopies, Usage,
 };
 use archive::Timestamp;
 use quorum::quota::QuotaUsage;
@@ -91,14 +91,6 @@ pub fn lines(lines: &[String]) -> String {
     lines.iter().flat_map(|line| [line, "\n"]).collect()
 }
 
-pub fn uri(access: &Access) -> String {
-    format!("{}\n", access.uri)
-}
-
-pub fn reader_uri(access: &Access) -> String {
-    format!("{}\n", access.reader_uri)
-}
-
 pub fn state(DatabaseDetails { database, .. }: &DatabaseDetails) -> String {
     let writer = database
         .computes
@@ -113,7 +105,11 @@ pub fn state(DatabaseDetails { database, .. }: &DatabaseDetails) -> String {
 }
 
 pub fn changed(DatabaseDetails { database, .. }: &DatabaseDetails) -> String {
-    format!("Changed database {}.\n", database.name) + &problems(database)
+    let of_gateways = database
+        .warnings
+        .iter()
+        .filter(|it| it.starts_with("the gateway "));
+    format!("Changed database {}.\n", database.name) + &problems(database) + &field("warning", of_gateways)
 }
 
 pub fn list(databases: &[DatabaseDetails]) -> String {
@@ -184,6 +180,9 @@ pub fn show(DatabaseDetails { database, lifecycle }: &DatabaseDetails) -> String
     let layout = database.layout.as_ref();
     let used = usage(&database.usage) + &layout.map(limits).unwrap_or_default();
     let mut sections = vec![summary.concat(), policy(&database.policy), used];
+    if database.policy.is_managed {
+        sections[1] += &restrictions(lifecycle);
+    }
     sections.extend(
         layout
             .filter(|layout| layout.shares.len() > 1)
@@ -306,6 +305,20 @@ fn policy(policy: &Policy) -> String {
         allowed,
     ]
     .concat()
+}
+
+fn restrictions(lifecycle: &Lifecycle) -> String {
+    let local_disk = match lifecycle.local_disk_bytes {
+        None => "up to a quarter".to_owned(),
+        Some(0) => "no limit".to_owned(),
+        Some(limit) => format!("up to {}", bytes(limit)),
+    };
+    let direct = if lifecycle.allows_direct_clients {
+        "admitted"
+    } else {
+        "refused"
+    };
+    field("direct clients", [direct]) + &field("local disk", [local_disk])
 }
 
 fn usage(usage: &Usage) -> String {

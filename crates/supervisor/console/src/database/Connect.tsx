@@ -12,15 +12,18 @@ type Kind = "uri" | "reader_uri";
 
 export function Connect({ database }: { database: Database }) {
   const [kind, setKind] = useState<Kind>("uri");
+  const [isOwner, setOwner] = useState(false);
   const [revealed, reveal] = useState<Access | null>(null);
   const [isCopied, setCopied] = useState(false);
   const task = useTask();
   const fetchAccess = () => read<Access>(`databases/${database.name}/access`);
+  const uriOf = (access: Access) => (isOwner ? (access[`owner_${kind}`] ?? "") : access[kind]);
+  const hidden = isOwner ? database[kind].replace(/\/\/[^@]*\./, "//owner.") : database[kind];
   const toggle = async () => reveal(revealed ? null : await fetchAccess());
   const copy = async () => {
     const access = await fetchAccess();
     try {
-      await window.navigator.clipboard.writeText(access[kind]);
+      await window.navigator.clipboard.writeText(uriOf(access));
     } catch {
       reveal(access);
       throw new Error("The browser denies access to the clipboard. Select the URI and copy it.");
@@ -32,7 +35,10 @@ export function Connect({ database }: { database: Database }) {
     <section class="card" aria-label="Connect">
       <div class="row">
         <Choice<Kind> options={{ Writer: "uri", Readers: "reader_uri" }} value={kind} onChange={setKind} />
-        <code class="uri">{(revealed ?? database)[kind]}</code>
+        {Boolean(database.lifecycle.owner_generation) && (
+          <Choice<boolean> options={{ Superuser: false, Owner: true }} value={isOwner} onChange={setOwner} />
+        )}
+        <code class="uri">{revealed ? uriOf(revealed) : hidden}</code>
         <button onClick={() => task.run(toggle)}>{revealed ? "Hide password" : "Show password"}</button>
         <button
           class="primary copy"

@@ -9,6 +9,7 @@ import type { DialogName } from "./dialogs";
 import { QuotaField, readQuota, readShares, ShareFields } from "./layout";
 import { PolicyFields, readChange } from "./policy";
 
+const GB = 2 ** 30;
 const DAY_MS = 86_400_000;
 
 export function Settings({ database, open }: { database: Database; open: (dialog: DialogName) => void }) {
@@ -44,12 +45,14 @@ export function Settings({ database, open }: { database: Database; open: (dialog
           </Form>
         </Card>
       )}
+      {database.policy.is_managed && <Isolation path={path} lifecycle={database.lifecycle} />}
       <div class="pair">
         <Card title="Password">
-          <p class="muted">Replace the password in this database's URIs.</p>
-          <button disabled={!database.policy.is_managed} onClick={() => open("password")}>
-            Reset password
-          </button>
+          <p class="muted">Replace the password in this database's URIs, or the secrets of its computes.</p>
+          <fieldset class="row" aria-label="Secrets" disabled={!database.policy.is_managed}>
+            <button onClick={() => open("password")}>Reset password</button>
+            <button onClick={() => open("rotate")}>Rotate secrets</button>
+          </fieldset>
         </Card>
         <Card title="Name">
           <p class="muted">The name is part of this database's URIs.</p>
@@ -103,6 +106,42 @@ function Storage({ path, layout }: { path: string; layout: Layout }) {
         </Form>
       </Card>
     </div>
+  );
+}
+
+function Isolation({ path, lifecycle }: { path: string; lifecycle: Lifecycle }) {
+  const [initial] = useState(lifecycle);
+  const limit = lifecycle.local_disk_bytes;
+  const present = limit
+    ? `${Number((limit / GB).toPrecision(3))} GB`
+    : limit === 0
+      ? "no limit"
+      : "a quarter of the disk";
+  const save = (form: FormData) => {
+    const size = text(form, "size");
+    return change("PATCH", `${path}/lifecycle`, {
+      allows_direct_clients: form.has("direct"),
+      local_disk_bytes: size === "" ? null : Math.ceil(Number(size) * GB),
+    });
+  };
+  return (
+    <Card title="Isolation">
+      <Form action="Save isolation" done="Saved." onSubmit={save}>
+        <Checkbox
+          label="Let clients from the allowed networks connect to the computes, past the gateway"
+          name="direct"
+          defaultChecked={initial.allows_direct_clients}
+        />
+        <Field
+          label="Local disk in GB"
+          name="size"
+          type="number"
+          min={0}
+          step="any"
+          hint={`For each compute's temporary files and unlogged tables. Now: ${present}. 0 is no limit.`}
+        />
+      </Form>
+    </Card>
   );
 }
 

@@ -42,6 +42,7 @@ export const DIALOGS = {
   failover: FailoverDialog,
   stop: StopDialog,
   password: PasswordDialog,
+  rotate: RotateDialog,
   delete: DeleteDialog,
 };
 export type DialogName = keyof typeof DIALOGS;
@@ -204,8 +205,8 @@ function StopDialog({ database: { name, policy }, onClose }: Props) {
 }
 
 function PasswordDialog({ database, onClose }: Props) {
-  const submit = async () => {
-    await change("POST", `databases/${database.name}/password`);
+  const submit = async (form: FormData) => {
+    await change("POST", `databases/${database.name}/${form.has("owner") ? "owner-password" : "password"}`);
     location.hash = link(database);
   };
   return (
@@ -217,6 +218,26 @@ function PasswordDialog({ database, onClose }: Props) {
       onClose={onClose}
     >
       <p>Open sessions go on, but new connections need the new URI.</p>
+      <Checkbox
+        label="Reset that of the role owner instead, and create this role if it is missing"
+        name="owner"
+      />
+    </Dialog>
+  );
+}
+
+function RotateDialog({ database: { name }, onClose }: Props) {
+  const submit = () => change("POST", `databases/${name}/rotation`);
+  return (
+    <Dialog
+      title={`Rotate the secrets of ${name}`}
+      action="Rotate secrets"
+      onSubmit={submit}
+      onClose={onClose}
+    >
+      <p>
+        This replaces the secrets that a superuser can read on its computes. Its URIs and its sessions stay.
+      </p>
     </Dialog>
   );
 }
