@@ -2,7 +2,7 @@
 
 use api::{Follower, LossBound, Regions, Relay, RelayState, Role, Source};
 use client::LocatedVolume;
-use quorum::follow::{FollowerListing, FollowerState};
+use quorum::follow::{FollowerListing, FollowerState, is_handed_over};
 use types::Lsn;
 
 use crate::text::bytes;
@@ -17,12 +17,13 @@ pub fn describe(located: &LocatedVolume) -> Regions {
             .map_or_else(Relay::default, |listing| relay(&listing, Lsn::INVALID)),
     });
     let mut listings = located.followers();
-    // The source's reports as a follower outlast a switchover for a moment.
-    listings.retain(|it| {
-        source
-            .as_ref()
-            .is_none_or(|source| source.volume != it.report.volume.0)
-    });
+    // A successor's reports as a follower outlast a switchover. Only a streaming relay tells whether it has become the primary.
+    if let Some(source) = &source
+        && source.relay.state != RelayState::Streaming
+        && is_handed_over(located.volume, &located.membership)
+    {
+        listings.retain(|it| it.report.volume.0 != source.volume);
+    }
     let followers = listings.into_iter().map(|listing| Follower {
         volume: listing.report.volume.0,
         relay: relay(&listing, durable_end(located)),
