@@ -32,4 +32,6 @@ mod status;
 
 #[doc(hidden)]
 pub use directory::fetch_wal;
+#[doc(hidden)]
+pub use directory::sizing::parameters as parameters_of_policy;
 pub use serve::serve;

@@ -50,7 +50,11 @@ impl Compute<'_> {
         let postmaster = self.postmaster.as_mut().expect("a start leaves a postmaster");
         let pid = postmaster.pid;
         tokio::select! {
-            end = postmaster.wait() => anyhow!("the server has ended ({end})"),
+            end = postmaster.wait() => {
+                let mut end = format!("the server has ended ({end})");
+                self.status.crashes.lock().explain(&mut end);
+                anyhow!(end)
+            }
             never = monitor.run(pid, jobs) => match never {},
         }
     }

@@ -55,6 +55,16 @@ pub(crate) struct Log {
 struct LastMessages {
     fatal: Option<String>,
     of_extension: Option<String>,
+    crash: Option<String>,
+}
+
+/// Recognizes the message of `LogChildExit` (postmaster.c 15.20), but not a logged statement that quotes it.
+fn is_crash(message: &str) -> bool {
+    message
+        .split_once(") was terminated by signal ")
+        .is_some_and(|(process, _)| {
+            process.contains(" (PID ") && !process.contains(':') && message.len() < 200
+        })
 }
 
 impl Log {
@@ -89,6 +99,10 @@ impl Log {
                 self.last.lock().fatal = Some(message.to_owned());
             } else if let Some((_, message)) = line.split_once("LOG:  pg_quorum: ") {
                 self.last.lock().of_extension = Some(message.to_owned());
+            } else if let Some((_, message)) = line.split_once("LOG:  ")
+                && is_crash(message)
+            {
+                self.last.lock().crash = Some(message.to_owned());
             }
             bytes.clear();
         }
@@ -97,6 +111,11 @@ impl Log {
     /// Returns the message with which a start has failed.
     pub fn failure(&self) -> Option<String> {
         self.last.lock().fatal.clone()
+    }
+
+    /// Returns the last message about a killed process, once.
+    pub fn take_crash(&self) -> Option<String> {
+        self.last.lock().crash.take()
     }
 
     /// Returns the extension's last message, which names the nodes or the lease that an attach waits for.

@@ -13,6 +13,13 @@ pub const APP: &str = "app";
 #[doc(hidden)]
 pub const OWNER: &str = "owner";
 
+/// Ends the explanation of a process that the kernel has killed.
+#[doc(hidden)]
+pub const LACK_OF_MEMORY: &str = "because the kernel has killed it for lack of memory";
+/// The entry of `pending_restart` for a new minor release of PostgreSQL.
+#[doc(hidden)]
+pub const NEW_RELEASE: &str = "server_version";
+
 /// The values of `quorum::succession::STANDBY_LIMITS`.
 pub type StandbyLimits = [u32; 5];
 
@@ -55,12 +62,18 @@ pub struct Setup {
     pub spec: Spec,
     #[serde(default)]
     pub isolation: Isolation,
+    /// Whether the database's maintenance window is closed, so that an outdated compute is not yet replaced.
+    #[serde(default)]
+    pub defers_replacement: bool,
 }
 
 impl From<Spec> for Setup {
     fn from(spec: Spec) -> Setup {
-        let isolation = Isolation::default();
-        Setup { spec, isolation }
+        Setup {
+            spec,
+            isolation: Isolation::default(),
+            defers_replacement: false,
+        }
     }
 }
 

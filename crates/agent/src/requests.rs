@@ -7,7 +7,7 @@ use api::Problem;
 use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::jobs::messages::JobRequest;
+use crate::jobs::messages::{JobReply, JobRequest, JobState};
 use crate::messages::{Order, Phase, Setup};
 use crate::protocol::{Reply, Request, SetupRequest};
 use crate::server::{Job, Task};
@@ -49,6 +49,23 @@ impl Handler {
     pub async fn reply(&self, request: Request) -> Reply {
         handle(request, &self.status, &self.jobs).await?;
         Ok(self.status.report())
+    }
+
+    pub async fn job(&self, request: JobRequest) -> JobReply {
+        let (sender, mut observation) = oneshot::channel();
+        let task = match request {
+            JobRequest::Observe(wanted) => Task::Observe(wanted, sender),
+            JobRequest::Interrupt(interrupt) => Task::Interrupt(interrupt),
+            other => return crate::jobs::reply(&self.status, other).await,
+        };
+        if !matches!(self.status.report().phase, Phase::Writer | Phase::Replica) {
+            return Err(Problem::unavailable("the server accepts no queries now"));
+        }
+        submit(&self.jobs, task).await?;
+        Ok(JobState {
+            observation: observation.try_recv().ok().map(Box::new),
+            ..JobState::default()
+        })
     }
 
     pub fn set_up(&self, request: SetupRequest) -> Reply {

@@ -61,9 +61,7 @@ async fn accept(listener: UnixListener, handler: Handler) {
 
 async fn exchange(mut stream: UnixStream, handler: Handler) -> std::io::Result<()> {
     match receive(&mut stream).await? {
-        Incoming::Job(request) => {
-            send(&mut stream, &crate::jobs::reply(&handler.status, request).await).await
-        }
+        Incoming::Job(request) => send(&mut stream, &handler.job(request).await).await,
         Incoming::Setup(request) => send(&mut stream, &handler.set_up(request)).await,
         Incoming::Other(request) => send(&mut stream, &handler.reply(request).await).await,
     }

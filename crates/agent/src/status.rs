@@ -8,6 +8,7 @@ use tokio::sync::{Notify, watch};
 use crate::log::Log;
 use crate::messages::{Isolation, Phase, Report, Setup, Spec};
 use crate::protocol::Placement;
+use crate::server::Crashes;
 
 /// How long a start may take before the report explains it.
 const SLOW_START: Duration = Duration::from_secs(2);
@@ -20,6 +21,7 @@ pub struct Status {
     pub log: Log,
     pub stop_ordered: Notify,
     pub job: crate::jobs::Runner,
+    pub crashes: Mutex<Crashes>,
     report: Mutex<Report>,
     /// The time by which the server should have answered.
     deadline: Mutex<Instant>,
@@ -37,6 +39,7 @@ impl Status {
             setup: watch::Sender::new(setup),
             stop_ordered: Notify::new(),
             job: Default::default(),
+            crashes: Mutex::new(Crashes::new()),
             deadline: Mutex::new(Instant::now() + SLOW_START),
         }
     }
@@ -51,6 +54,7 @@ impl Status {
 
     pub fn report(&self) -> Report {
         let mut report = self.report.lock().clone();
+        report.warnings.extend(self.crashes.lock().warning.clone());
         if Instant::now() > *self.deadline.lock() {
             match report.phase {
                 Phase::Starting => report.problem = report.problem.or_else(|| self.log.progress()),

@@ -5,12 +5,14 @@
 mod action;
 mod client;
 mod database;
+mod insight;
 mod layout;
 mod lifecycle;
 mod locale;
 mod name;
 mod operation;
 mod policy;
+mod pools;
 mod problem;
 mod regions;
 mod requests;
@@ -18,6 +20,7 @@ mod routes;
 mod storage;
 mod tokens;
 mod uri;
+mod window;
 
 #[doc(hidden)]
 pub use action::{
@@ -26,10 +29,14 @@ pub use action::{
 };
 pub use client::{Client, ClientError, parse_url};
 pub use database::{AwakeReason, Compute, ComputeState, Database, Logs, Origin, Sample, State, Usage};
+#[doc(hidden)]
+pub use insight::{
+    Event, EventKind, Insight, Interrupt, LoadSample, Parameter, ParameterSource, Session, Statement,
+};
 pub use layout::{Layout, ShareCopies};
 #[doc(hidden)]
 pub use lifecycle::{
-    AccessDetails, ArchivedDatabase, DatabaseDetails, FormerState, Lifecycle, LifecycleChange,
+    AccessDetails, ArchivedDatabase, DatabaseDetails, FormerState, Lifecycle, LifecycleChange, PooledUris,
 };
 #[doc(hidden)]
 pub use locale::{CreateRequest, Locale};
@@ -37,6 +44,8 @@ pub use name::{DatabaseName, READER_SUFFIX};
 #[doc(hidden)]
 pub use operation::{Awaited, Dump, Operation, OperationState, Plan, StartOperation};
 pub use policy::{Activity, Bounds, Policy, PolicyChange, parse_network};
+#[doc(hidden)]
+pub use pools::{POOL_SUFFIX, PoolOrders, PoolReport, PoolState};
 pub use problem::{Problem, ProblemKind};
 pub use regions::{Follower, LossBound, Regions, Relay, RelayState, Role, Source};
 pub use requests::{Access, Adopt, Branch, Change, Create, Failover};
@@ -47,3 +56,5 @@ pub use storage::{CopyState, Diagnosis, Finding, FindingStatus, SegmentCopy, Sto
 pub use tokens::{ApiToken, AuditEntry, CreateToken, NamePattern, NewToken, TokenRole};
 #[doc(hidden)]
 pub use uri::split_password;
+#[doc(hidden)]
+pub use window::MaintenanceWindow;

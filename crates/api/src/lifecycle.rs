@@ -22,6 +22,17 @@ pub struct AccessDetails {
     pub access: Access,
     pub owner_uri: Option<String>,
     pub owner_reader_uri: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pooled: Option<PooledUris>,
+}
+
+/// The URIs that lead through PgBouncer in transaction mode.
+#[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PooledUris {
+    pub uri: String,
+    pub reader_uri: String,
+    pub owner_uri: Option<String>,
+    pub owner_reader_uri: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -44,6 +55,8 @@ pub struct Lifecycle {
     /// Grows with each password of the role `owner`. It is 0 without that role.
     #[serde(default)]
     pub owner_generation: u64,
+    /// The times in UTC at which it is restarted for new parameters, minor releases and images. Without it, that happens immediately.
+    pub maintenance_window: Option<String>,
 }
 
 /// Marks the data that an operation has replaced. It can be branched, but never runs again.
@@ -67,6 +80,8 @@ pub struct LifecycleChange {
     /// The limit for each compute's temporary files and unlogged tables, at least 1 MB, or 0 for none.
     #[schema(maximum = 9223372036854775807_u64)]
     pub local_disk_bytes: Option<u64>,
+    /// Times in UTC, such as `03:00-04:00` or `sat,sun 23:00-01:00`, or `none`.
+    pub maintenance_window: Option<String>,
 }
 
 /// A database that only the archive has.

@@ -18,13 +18,13 @@ mod binaries;
 mod certificates;
 mod command;
 mod daemon;
+mod fetched_programs;
 mod installation;
 mod layout;
 mod node;
 mod packages;
 mod postgres_source;
 mod process;
-mod promtool;
 mod release;
 mod root;
 mod seaweedfs;
@@ -39,6 +39,9 @@ pub use binaries::{
 pub use certificates::Certificates;
 pub use command::{capture, run};
 pub use daemon::Daemon;
+#[doc(hidden)]
+pub use fetched_programs::pgbouncer;
+pub use fetched_programs::promtool;
 pub use installation::{
     CACHE_DIRECTORY, debian_release, distribution_major, installation_root, is_debian, is_in_debian,
     offered_major,
@@ -52,7 +55,6 @@ pub use postgres_source::{PostgresSource, extension_source, pg_isolation_regress
 pub use process::{
     all_processes, descendants, is_alive, is_alive_as, kill, wait_until_gone, wait_until_reaped,
 };
-pub use promtool::promtool;
 pub use release::Release;
 pub use root::as_root;
 pub use rustix::process::Signal;

@@ -141,6 +141,13 @@ impl Supervisor {
         command
             .env("QUORUM_GATEWAY_SUPERVISOR", self.url())
             .env("QUORUM_GATEWAY_TOKEN_FILE", token);
+        if crate::pgbouncer().exists() {
+            // The gateway's account may be unable to reach the original.
+            let copy = gateway.data.with_extension("pgbouncer");
+            drop(std::fs::remove_file(&copy));
+            std::fs::copy(crate::pgbouncer(), &copy)?;
+            command.env("QUORUM_GATEWAY_PGBOUNCER", copy);
+        }
         gateway.start(command.args(flags), &self.account)
     }
 

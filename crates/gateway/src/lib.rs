@@ -11,17 +11,20 @@
 //! * `routes`: the supervisor's list of databases
 //! * `databases`: the servers of the databases that have clients
 //! * `session`: one client's connection, on one thread
+//! * `pool`: pooled clients, and the PgBouncer between them and the servers
 //!
 //! Invariant: a wrong choice of server costs only time. The server checks its own role, and epochs fence its commits.
-//! Invariant: a client sees the bytes of at most one server, and nothing after its startup packet is sent twice.
+//! Invariant: a client without a pool sees the bytes of at most one server. Nothing after a startup packet is sent twice.
 
 mod databases;
 mod encryption;
 mod limits;
 mod metrics;
 mod options;
+mod pool;
 mod protocol;
 mod routes;
+mod scram;
 mod serve;
 mod session;
 

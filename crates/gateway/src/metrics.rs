@@ -97,6 +97,16 @@ fn respond(gateway: &Gateway) -> Result<Response<String>, fmt::Error> {
             gateway.half_open.count(),
         ),
         (
+            "pooled_connections",
+            "Clients of pools",
+            gateway.poolers.clients(),
+        ),
+        (
+            "pool_server_connections",
+            "Connections of pools to servers",
+            gateway.poolers.servers(),
+        ),
+        (
             "supervisor_up",
             "Whether the last request for routes succeeded",
             is_up.into(),

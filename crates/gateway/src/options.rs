@@ -13,6 +13,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 /// One address for the writers and readers of all databases of a pg_quorum supervisor.
 ///
 /// Clients name their database after their role: app.shop reaches the writer of shop, and app.shop-ro a reader.
+/// With ~pool after either, they share the connections to the servers.
 #[derive(Parser, Debug)]
 #[command(name = "quorum-gateway", version)]
 pub struct Options {
@@ -62,6 +63,9 @@ pub struct Options {
     /// Serve clients with this many threads [default: half of the cores].
     #[arg(long, env = "QUORUM_GATEWAY_THREADS", value_name = "N", value_parser = up_to(256))]
     pub(crate) threads: Option<usize>,
+    /// Run this program for pooled clients [default: pgbouncer in PATH or /usr/sbin].
+    #[arg(long, env = "QUORUM_GATEWAY_PGBOUNCER", value_name = "FILE")]
+    pub(crate) pgbouncer: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) limits: Limits,
 }

@@ -19,6 +19,7 @@ use crate::encryption::Encryption;
 use crate::limits::{Count, HalfOpen, fit_descriptors};
 use crate::metrics::{self, Counters};
 use crate::options::Options;
+use crate::pool::Poolers;
 use crate::protocol::{Refusal, sqlstate};
 use crate::routes::Routes;
 use crate::session::{self, CancelKeys, Gateway};
@@ -67,7 +68,8 @@ pub async fn serve(options: Options) -> Result<()> {
         peers: options.peers,
         discover_peers: options.discover_peers,
         encryption: Encryption::new(options.tls_cert.zip(options.tls_key))?,
-        databases: Databases::new(Arc::clone(&routes), supervisor),
+        databases: Databases::new(Arc::clone(&routes), supervisor.clone()),
+        poolers: Poolers::new(options.pgbouncer, &options.data_dir)?,
         routes: Arc::clone(&routes),
         cancel_keys: CancelKeys::default(),
         half_open: HalfOpen::default(),
@@ -82,6 +84,7 @@ pub async fn serve(options: Options) -> Result<()> {
 
     let mut tasks = JoinSet::new();
     tasks.spawn(routes.follow());
+    tasks.spawn(Arc::clone(&gateway.poolers).follow_orders(supervisor));
     if let Some(address) = &options.metrics {
         tasks.spawn(metrics::serve(
             listen(address, false).await?,

@@ -3,7 +3,6 @@
 //! Neither probe depends on the storage nodes, which wait for the operator's certificates.
 
 use std::fmt;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -14,7 +13,6 @@ use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use kube::ResourceExt;
 use prometheus_client::encoding::prometheus_text;
-use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Metric, Registry};
@@ -34,7 +32,6 @@ pub type Monitor = Arc<OnceLock<Arc<Reconciler>>>;
 
 type Label = [(&'static str, String); 1];
 type Gauges = Family<Label, Gauge>;
-type Counters = Family<Label, Counter<f64, AtomicU64>>;
 
 pub async fn serve(listener: TcpListener, monitor: Monitor) {
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
@@ -73,7 +70,7 @@ fn respond(path: &str, reconciler: Option<&Reconciler>) -> Result<Response<Strin
             );
             if let Some(reconciler) = reconciler {
                 add_resources(&mut registry, reconciler);
-                add_usage(&mut registry, &reconciler.service.list_known());
+                reconciler.service.add_metrics(&mut registry);
             }
             prometheus_text::encode(response.body_mut(), &registry)?;
             response.headers_mut().insert(
@@ -127,33 +124,4 @@ fn add_resources(registry: &mut Registry, reconciler: &Reconciler) {
         "Failed attempts to apply a resource",
         reconciler.errors.clone(),
     );
-}
-
-fn add_usage(registry: &mut Registry, databases: &[api::Database]) {
-    let awake: Counters = add(registry, "database_awake_seconds", "Time with computes");
-    let cpu: Counters = add(registry, "database_cpu_seconds", "CPU time of all computes");
-    let wakes: Counters = add(registry, "database_wakes", "Starts of a first compute");
-    let connections: Gauges = add(registry, "database_connections", "Clients of all computes");
-    let storage: Gauges = add(registry, "database_storage_bytes", "Pages and log of one copy");
-    for api::Database {
-        name,
-        usage,
-        computes,
-        ..
-    } in databases
-    {
-        let label = [("database", name.to_string())];
-        awake.get_or_create(&label).inc_by(usage.awake_seconds);
-        cpu.get_or_create(&label).inc_by(usage.cpu_seconds);
-        wakes.get_or_create(&label).inc_by(usage.wakes as f64);
-        connections.get_or_create(&label).set(
-            computes
-                .iter()
-                .map(|compute| i64::from(compute.connections))
-                .sum(),
-        );
-        if let Some(bytes) = usage.storage_bytes {
-            storage.get_or_create(&label).set(bytes as i64);
-        }
-    }
 }

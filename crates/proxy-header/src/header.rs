@@ -1,7 +1,7 @@
 //! The header's bytes: version 2 of HAProxy's PROXY protocol, with fields from the range for applications.
 //!
 //! ```text
-//!  prefix with the length | client and gateway | source | time | [reader] | [certificate] | HMAC of all bytes before it
+//!  prefix with the length | client and gateway | source | time | [reader] | [purpose] | [certificate] | HMAC of all bytes before it
 //! ```
 //!
 //! The source is the gateway's end of the TCP connection that carries the header. So a copy of a header is refused on a
@@ -35,6 +35,9 @@ const TIME: u8 = 0xE1;
 /// Empty.
 const READER: u8 = 0xE2;
 const CERTIFICATE: u8 = 0xE3;
+/// Both are empty.
+const PROBE: u8 = 0xE4;
+const POOL: u8 = 0xE5;
 const SIGNATURE: u8 = 0xEF;
 
 /// The description of a client's connection to a gateway. IPv4 addresses that are mapped to IPv6 arrive as IPv4.
@@ -47,6 +50,16 @@ pub struct Header {
     pub certificate: Option<Vec<u8>>,
     /// Whether the client has asked for a reader, so that a replica may accept it.
     pub is_reader: bool,
+}
+
+/// The use of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    Session,
+    /// The gateway answers the challenge by closing its side, and gets a [`crate::ProbeAnswer`].
+    Probe,
+    /// Many clients share it. The header's client counts only for the access rules.
+    Pool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -66,6 +79,11 @@ pub enum DecodeError {
 impl Header {
     /// Returns the signed header. `source` is the local address of the connection to the server.
     pub fn encode(&self, key: &Key, source: SocketAddr, now: SystemTime) -> Vec<u8> {
+        self.encode_for(Purpose::Session, key, source, now)
+    }
+
+    #[doc(hidden)]
+    pub fn encode_for(&self, purpose: Purpose, key: &Key, source: SocketAddr, now: SystemTime) -> Vec<u8> {
         let addresses = match (canonical(self.client), canonical(self.gateway)) {
             (client, gateway) if client.is_ipv4() && gateway.is_ipv4() => (client, gateway),
             (client, gateway) => (as_ipv6(client), as_ipv6(gateway)),
@@ -74,6 +92,11 @@ impl Header {
         let mut fields = vec![(SOURCE, source.as_bytes()), (TIME, &time)];
         if self.is_reader {
             fields.push((READER, &[]));
+        }
+        match purpose {
+            Purpose::Session => {}
+            Purpose::Probe => fields.push((PROBE, &[])),
+            Purpose::Pool => fields.push((POOL, &[])),
         }
         if let Some(certificate) = &self.certificate
             && certificate.len() <= MAX_CERTIFICATE_BYTES
@@ -102,6 +125,16 @@ impl Header {
         source: SocketAddr,
         now: SystemTime,
     ) -> Result<Header, DecodeError> {
+        Header::decode_with_purpose(bytes, key, source, now).map(|(header, _)| header)
+    }
+
+    #[doc(hidden)]
+    pub fn decode_with_purpose(
+        bytes: &[u8],
+        key: &Key,
+        source: SocketAddr,
+        now: SystemTime,
+    ) -> Result<(Header, Purpose), DecodeError> {
         use DecodeError::Malformed;
         let (signed, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>().ok_or(Malformed)?;
         hmac::verify(&key.0, signed, signature).map_err(|_| DecodeError::Signature)?;
@@ -120,12 +153,18 @@ impl Header {
             return Err(DecodeError::Time { seconds });
         }
         let (client, gateway) = socket_addresses(&parsed.addresses).ok_or(Malformed)?;
-        Ok(Header {
+        let purpose = match (field(PROBE), field(POOL)) {
+            (Some(_), _) => Purpose::Probe,
+            (None, Some(_)) => Purpose::Pool,
+            (None, None) => Purpose::Session,
+        };
+        let header = Header {
             client: canonical(client),
             gateway: canonical(gateway),
             certificate: field(CERTIFICATE).map(<[u8]>::to_vec),
             is_reader: field(READER).is_some(),
-        })
+        };
+        Ok((header, purpose))
     }
 }
 

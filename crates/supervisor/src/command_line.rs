@@ -74,6 +74,9 @@ pub struct Flags {
         default_value = "127.0.0.1:7180"
     )]
     pub listen: SocketAddr,
+    /// Serve metrics for Prometheus at this address, without a token; they have the databases' names
+    #[arg(long, env = "QUORUM_SUPERVISOR_METRICS", value_name = "ADDRESS")]
+    pub metrics: Option<SocketAddr>,
     /// The certificate of API and console (PEM)
     #[arg(
         long,

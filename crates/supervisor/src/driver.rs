@@ -82,6 +82,12 @@ pub trait Driver: Send + Sync {
         Vec::new()
     }
 
+    /// Whether a new compute would have another image than a present one, even if no report says so yet.
+    #[doc(hidden)]
+    fn has_outdated(&self, _volume: VolumeId) -> bool {
+        false
+    }
+
     /// Sends a request for a job to a compute's agent.
     #[doc(hidden)]
     async fn job(&self, _volume: VolumeId, _slot: Slot, _request: JobRequest) -> JobReply {

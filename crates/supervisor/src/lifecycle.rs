@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{Cutover, DatabaseName, FormerState, Locale, Operation};
+use api::{Cutover, DatabaseName, FormerState, Locale, MaintenanceWindow, Operation};
 use serde::{Deserialize, Serialize};
 use types::{PgMajor, SourceVolume, VolumeId};
 
@@ -36,6 +36,7 @@ pub struct Lifecycle {
     /// With `None`, these two have the installation's default.
     pub allows_direct_clients: Option<bool>,
     pub local_disk_bytes: Option<u64>,
+    pub maintenance_window: Option<String>,
 }
 
 /// The numbers from which secrets are derived, apart from the URI's password. They only grow.
@@ -68,8 +69,15 @@ impl Lifecycle {
             generations: self.generations,
             allows_direct_clients: self.allows_direct_clients,
             local_disk_bytes: self.local_disk_bytes,
+            maintenance_window: self.maintenance_window.clone(),
             ..Lifecycle::default()
         }
+    }
+
+    /// Returns `None` without a maintenance window.
+    pub fn is_in_window(&self, time_ms: u64) -> Option<bool> {
+        let window: MaintenanceWindow = self.maintenance_window.as_ref()?.parse().ok()?;
+        Some(window.contains(time_ms))
     }
 
     /// Whether no server may run on this volume, whatever its stage.

@@ -33,6 +33,14 @@ pub async fn run(flags: Flags) -> Result<()> {
         .with_context(|| format!("cannot create {}", flags.data_dir.display()))?;
     let _lock = lock(&flags.data_dir)?;
     processes::release_reserve(&flags.data_dir);
+    let metrics = match flags.metrics {
+        Some(address) => Some(
+            TcpListener::bind(address)
+                .await
+                .with_context(|| format!("cannot listen on {address}"))?,
+        ),
+        None => None,
+    };
     let parts = assemble(flags)?;
     let listener = TcpListener::bind(listen)
         .await
@@ -49,6 +57,9 @@ pub async fn run(flags: Flags) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     notify_systemd();
     let service = Service::run(parts);
+    if let Some(listener) = metrics {
+        tokio::spawn(http::metrics::serve(listener, service.clone()));
+    }
     tokio::select! {
         result = http::serve(listener, service.clone(), Arc::new(service), options) => result,
         _ = terminate.recv() => Ok(()),

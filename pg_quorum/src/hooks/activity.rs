@@ -14,11 +14,14 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
 use crate::pg::session::connection::{self, Connection};
+use crate::pg::session::statement_totals;
 use crate::pg::{config, server};
 use crate::shared::{self, Admission, ClientCounts, ClientSlot, RoleHash, shmem};
 
 static ADMISSION: GucSetting<Admission> = GucSetting::<Admission>::new(Admission::Open);
 static ACTIVITY: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
+static STATEMENTS: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
+static POLICY_SIZING: GucSetting<bool> = GucSetting::<bool>::new(false);
 static IGNORED_ROLES: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 
 struct Login {
@@ -42,6 +45,8 @@ struct Activity {
     link_pid: Option<u32>,
     commits: u64,
     commit_wait_us: u64,
+    cache_hits: u64,
+    cache_misses: u64,
 }
 
 /// Called in `_PG_init`.
@@ -81,7 +86,26 @@ pub fn define_settings() {
             None,
             Some(show_activity),
         );
+        GucRegistry::define_string_guc_with_hooks(
+            c"pg_quorum.statements",
+            c"Shows the main figures of pg_stat_statements as JSON.",
+            c"It needs that library in shared_preload_libraries, but not its extension.",
+            &STATEMENTS,
+            GucContext::Internal,
+            GucFlags::SUPERUSER_ONLY | GucFlags::NO_SHOW_ALL | GucFlags::DISALLOW_IN_FILE,
+            None,
+            None,
+            Some(show_statements),
+        );
     }
+    GucRegistry::define_bool_guc(
+        c"pg_quorum.policy_sizing",
+        c"Makes the defaults for memory follow the maximum of a managed database's policy.",
+        c"Only the compute's agent reads it. New databases have it on.",
+        &POLICY_SIZING,
+        GucContext::Sighup,
+        GucFlags::default(),
+    );
 }
 
 /// Counts this backend as a pending login. Returns false if admission is closed, or the postmaster accepts no connection.
@@ -212,8 +236,19 @@ unsafe extern "C-unwind" fn show_activity() -> *const c_char {
         link_pid: Some(shared.link_pid.load(Ordering::Relaxed)).filter(|pid| *pid != 0),
         commits: shared.counters.commit_waits.load(Ordering::Relaxed),
         commit_wait_us: shared.counters.commit_wait.total().as_micros() as u64,
+        cache_hits: shared.counters.cache_hits.total(),
+        cache_misses: shared.counters.cache_misses.load(Ordering::Relaxed),
     });
-    let json = serde_json::to_vec(&activity).expect("numbers and booleans are valid JSON");
+    show_json(&activity)
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn show_statements() -> *const c_char {
+    show_json(&statement_totals::read())
+}
+
+fn show_json(value: &impl Serialize) -> *const c_char {
+    let json = serde_json::to_vec(value).expect("numbers, booleans and texts are valid JSON");
     // SAFETY: this many bytes are copied into the command's memory.
     unsafe { pg_sys::pnstrdup(json.as_ptr().cast(), json.len()) }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_guard, pg_sys};
 
-use super::{activity, gateway, origin};
+use super::{activity, gateway, origin, pooling};
 use crate::forward::login;
 use crate::os::clock::{self, Tick};
 use crate::pg::process::listeners;
@@ -48,6 +48,8 @@ pub fn register() {
 unsafe extern "C-unwind" fn after_authentication(port: *mut pg_sys::Port, status: c_int) {
     // SAFETY: PostgreSQL passes its live Port, which begins with the socket (libpq-be.h 15.18); the arguments are passed on.
     unsafe {
+        // First, so that no other library counts a probe as a failed login.
+        pooling::after_authentication(status == pg_sys::STATUS_OK.cast_signed());
         if let Some(next) = NEXT_AUTHENTICATION.get().copied().flatten() {
             next(port, status);
         }

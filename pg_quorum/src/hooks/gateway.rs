@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use libc::{sockaddr, socklen_t};
 use pgrx::{PgSqlErrorCode, pg_guard, pg_sys};
-use proxy_header::{Answer, Header, Key};
+use proxy_header::{Answer, Header, Key, Purpose};
 use rustix::net::{SendFlags, getpeername, send};
 
 use super::{activity, admission};
@@ -46,7 +46,7 @@ type ParseCertificate =
 /// `SSL_get_certificate` and `d2i_X509` of the server's OpenSSL.
 static OPENSSL: OnceLock<(GetCertificate, ParseCertificate)> = OnceLock::new();
 /// The header of this backend's connection, once it has been accepted.
-static HEADER: OnceLock<Header> = OnceLock::new();
+static HEADER: OnceLock<(Header, Purpose)> = OnceLock::new();
 
 /// Checks the key, if there is one. Called in `_PG_init`.
 pub fn prepare() {
@@ -91,7 +91,11 @@ pub fn find(program: &MainProgram) -> Result<Vec<Patch>, ElfError> {
 
 /// The header with which this backend's client was admitted. `None` for a direct connection.
 pub fn header() -> Option<&'static Header> {
-    HEADER.get()
+    HEADER.get().map(|(header, _)| header)
+}
+
+pub fn purpose() -> Purpose {
+    HEADER.get().map_or(Purpose::Session, |(_, purpose)| *purpose)
 }
 
 unsafe extern "C-unwind" fn getnameinfo(
@@ -137,9 +141,9 @@ unsafe extern "C-unwind" fn accept_connection() -> bool {
         return false;
     };
     let answer = match read_header(connection, source) {
-        Ok(header) if try_admit(&header) => {
+        Ok((header, purpose)) if try_admit(&header) => {
             connection.set_client_address(header.client);
-            let _ = HEADER.set(header);
+            let _ = HEADER.set((header, purpose));
             Answer::Accepted
         }
         Ok(_) => Answer::Unavailable,
@@ -153,14 +157,19 @@ unsafe extern "C-unwind" fn accept_connection() -> bool {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a header expires by the wall clock")]
-fn read_header(connection: Connection, source: SocketAddr) -> Result<Header> {
+fn read_header(connection: Connection, source: SocketAddr) -> Result<(Header, Purpose)> {
     let timeout = HEADER_TIMEOUT.min(connection::authentication_timeout());
     let bytes =
         proxy_header::read(TimedReader::new(connection.socket(), timeout)).context("could not read it")?;
-    Ok(Header::decode(&bytes, &load_key()?, source, SystemTime::now())?)
+    Ok(Header::decode_with_purpose(
+        &bytes,
+        &load_key()?,
+        source,
+        SystemTime::now(),
+    )?)
 }
 
-fn load_key() -> Result<Key> {
+pub fn load_key() -> Result<Key> {
     let path = settings::gateway_key_file().unwrap_or_default();
     let load = || {
         let text = std::io::read_to_string(File::open(&path)?.take(MAX_KEY_FILE_BYTES))?;

@@ -23,6 +23,7 @@ mod masks;
 mod node_receiver;
 mod origin;
 mod outbound;
+mod pooling;
 mod promotion;
 mod quota;
 mod redo;

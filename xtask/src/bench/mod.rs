@@ -191,7 +191,7 @@ const USUAL: Range<usize> = 0..9;
 /// Each of these names stands for all benchmarks that begin with it.
 const GROUPS: [&str; 3] = ["serverless", "terabyte", "workday"];
 
-const BENCHMARKS: [(&str, Benchmark); 61] = [
+const BENCHMARKS: [(&str, Benchmark); 64] = [
     // This comes first, because the others remove deployments. On ext4 without a journal, creating a file is slow for a minute
     // or more near those that were deleted (`recently_deleted` in Linux's fs/ext4/ialloc.c), which may affect only one peer.
     ("ddl", workloads::ddl),
@@ -241,6 +241,9 @@ const BENCHMARKS: [(&str, Benchmark); 61] = [
     ("transaction-state", transaction_state::run),
     ("serverless-create", serverless::starts::create),
     ("serverless-gateway", serverless::gateway::run),
+    ("serverless-pool", serverless::gateway::pooled),
+    ("serverless-insight", serverless::defaults::insight),
+    ("serverless-buffers", serverless::defaults::buffers),
     ("serverless-neighbor", serverless::neighbor::run),
     ("serverless-wake", serverless::starts::wake),
     ("serverless-restore", serverless::restores::run),

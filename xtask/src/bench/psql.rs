@@ -223,8 +223,12 @@ pub fn script(server: &Server, builtin: &str, clients: u32, seconds: u32) -> Res
 /// Like [`script`], with the server's pgbench at another URI.
 pub fn script_at(server: &Server, uri: &str, builtin: &str, clients: u32, seconds: u32) -> Result<Run> {
     let mut command = pgbench_command(server, clients, seconds);
-    command.args(["--builtin", builtin, uri]);
-    let text = capture(&mut command)?;
+    measure(command.args(["--builtin", builtin, uri]), clients, seconds)
+}
+
+/// Runs a command from [`pgbench_command`] with these numbers.
+pub fn measure(command: &mut Command, clients: u32, seconds: u32) -> Result<Run> {
+    let text = capture(command)?;
     let after = |label: &str| {
         let rest = text.lines().find_map(|line| line.strip_prefix(label))?;
         rest.split_whitespace()

@@ -65,6 +65,7 @@ pub fn default_directory() -> PathBuf {
 /// The failure of any step, with what to do about it.
 pub fn up(options: &UpOptions) -> Result<()> {
     setup::install_packages()?;
+    setup::install_pgbouncer()?;
     let account = Account::for_servers()?;
     let (directory, record) = open_directory(options, &account)?;
     let built = setup::install_postgres(record.postgres)?;

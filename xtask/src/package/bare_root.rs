@@ -39,14 +39,14 @@ pub fn mmdebstrap() -> Result<Command> {
 /// Creates the archive of a system that boots, if it is missing.
 pub fn bootstrap_with_systemd(major: PgMajor) -> Result<()> {
     let options = [
-        format!("--include=adduser,dbus,needrestart,postgresql-{major},systemd-sysv"),
+        format!("--include=adduser,dbus,needrestart,pgbouncer,postgresql-{major},systemd-sysv"),
         format!(r#"--customize-hook=chroot "$1" pg_dropcluster {major} main"#),
     ];
     create(&systemd_root_archive(&Binaries::of(major))?, major, &options)
 }
 
 fn bootstrap_one(major: PgMajor) -> Result<()> {
-    let download = format!("apt-get install --yes --download-only postgresql-{major} adduser");
+    let download = format!("apt-get install --yes --download-only postgresql-{major} adduser pgbouncer");
     let options = [
         "--skip=cleanup/apt".to_owned(),
         format!("--customize-hook=APT_CONFIG=$MMDEBSTRAP_APT_CONFIG {download}"),

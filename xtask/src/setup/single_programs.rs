@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use deployment::{capture, promtool, target_directory};
+use deployment::{capture, pgbouncer, promtool, target_directory};
 
 use super::packages::{apt_get, install_tools, listed_versions};
 use crate::report;
@@ -23,7 +23,7 @@ pub fn install_promtool() -> Result<()> {
 /// # Errors
 /// The download fails.
 pub fn install_pgbouncer() -> Result<PathBuf> {
-    let path = target_directory().join("pgbouncer");
+    let path = pgbouncer();
     fetch(&["pgbouncer"], "usr/sbin/pgbouncer", &path)?;
     let relations = capture(
         Command::new("apt-cache")

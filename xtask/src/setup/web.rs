@@ -12,11 +12,13 @@ use crate::report;
 
 const RUFF_VERSION: &str = "0.17.8";
 const SCHEMATHESIS_VERSION: &str = "4.32.5";
-const DRIVER_PACKAGES: [&str; 4] = [
+const DRIVER_PACKAGES: [&str; 6] = [
     "default-jdk-headless",
+    "libhikaricp-java",
     "libpostgresql-jdbc-java",
     "python3-asyncpg",
     "python3-psycopg",
+    "python3-psycopg-pool",
 ];
 const RUFF_ARGUMENTS: [&str; 4] = ["--quiet", "--no-cache", "--line-length=110", "tests"];
 

@@ -28,9 +28,9 @@ pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
     }
     match suite {
         "archive" => setup::install_seaweedfs(),
-        "console" => setup::install_console_tools(),
+        "console" => setup::install_pgbouncer().and_then(|_| setup::install_console_tools()),
         "doctor" => setup::install_promtool(),
-        "drivers" => setup::install_drivers(),
+        "drivers" => setup::install_pgbouncer().and_then(|_| setup::install_drivers()),
         "extensions" => setup::install_extension_packages(|_| true),
         "forwarding" if length != Length::Short => setup::install_django(),
         "images" => package::prepare_images_test(major),
@@ -42,12 +42,14 @@ pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
             setup::install_kubernetes()?;
             setup::install_seaweedfs()?;
             setup::install_promtool()?;
+            setup::install_pgbouncer()?;
             setup::build_operator("operator")
         }
         "life" => [PgMajor::V15, PgMajor::V18]
             .into_iter()
             .try_for_each(|major| setup::prepare_postgres(major).map(drop)),
         "packages" => package::prepare_test(),
+        "patching" | "pooling" => setup::install_pgbouncer().map(drop),
         "source_build" => setup::install_source_build(&Binaries::of(major)),
         "systemd" => package::prepare_systemd_test(),
         "upgrade" => Release::RECORDED

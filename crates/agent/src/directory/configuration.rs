@@ -12,7 +12,7 @@ use pgdata::configuration::{
 use quorum::succession::STANDBY_LIMITS;
 
 use super::access_rules::{DEFAULT_HBA, Login};
-use super::sizing::NAPTIME;
+use super::sizing::RELOADABLE;
 use super::usage::Disk;
 use super::{LOCAL_CONF, control_file, logged_limits, pgdata, sizing, write};
 use crate::messages::{Setup, StartAs};
@@ -51,21 +51,27 @@ pub fn configure(setup: &Setup, role: StartAs, placement: &Placement) -> Result<
     Ok(Fallback(state.started.unwrap_or_default()))
 }
 
-/// Makes a running server's `autovacuum_naptime` follow the policy, or give way to the user's. Returns whether it needs a reload.
+/// Makes a running server's [`RELOADABLE`] parameters follow the policy, or give way to the user's. Returns whether it needs a reload.
 /// Blocks while the extension exchanges settings with the volume.
-pub fn update_naptime(policy: &Policy) -> Result<bool> {
+pub fn update_sizing(policy: &Policy) -> Result<bool> {
     let lock = std::fs::File::open(pgdata().join("global"))?;
-    let wanted = |state: &ConfigurationState| sizing::parameters(policy, &state.proposal()).remove(NAPTIME);
+    let wanted = |state: &ConfigurationState| {
+        let (mut own, mut sized) = (
+            state.local.parameters.clone(),
+            sizing::parameters(policy, &state.proposal()),
+        );
+        own.retain(|name, _| !RELOADABLE.contains(&name.as_str()));
+        own.extend(RELOADABLE.iter().filter_map(|name| sized.remove_entry(*name)));
+        own
+    };
     let state = ConfigurationState::load(pgdata())?;
-    if wanted(&state).as_ref() == state.local.parameters.get(NAPTIME) {
+    if wanted(&state) == state.local.parameters {
         return Ok(false);
     }
     // The lock of the extension's `Exchange`.
     lock.lock()?;
     let mut state = ConfigurationState::load(pgdata())?;
-    let mut own = state.local.parameters.clone();
-    own.remove(NAPTIME);
-    own.extend(wanted(&state).map(|value| (NAPTIME.to_owned(), value)));
+    let own = wanted(&state);
     set_own_parameters(&mut state, &own)?;
     state.save(pgdata())?;
     Ok(true)
@@ -87,7 +93,7 @@ fn lines(parameters: &Parameters) -> String {
 }
 
 fn own_parameters(
-    Setup { spec, isolation }: &Setup,
+    Setup { spec, isolation, .. }: &Setup,
     role: StartAs,
     placement: &Placement,
     volume: &Configuration,

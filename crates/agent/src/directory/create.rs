@@ -14,6 +14,7 @@ use tokio::io::AsyncWriteExt;
 use types::VolumeControl;
 
 use super::local_files::client_config;
+use super::sizing::POLICY_SIZING;
 use super::{PGDATA, control_file, logged_limits, pgdata};
 use crate::messages::{Spec, StartAs};
 use crate::protocol::Placement;
@@ -22,17 +23,21 @@ const LOCALE: &str = "C.UTF-8";
 const ICU: &str = "icu:";
 
 /// The parameters of a new cluster, in place of those that `initdb` derives from the machine.
-const INITIAL_PARAMETERS: [(&str, &str); 11] = [
+const INITIAL_PARAMETERS: [(&str, &str); 14] = [
     // Otherwise a job connects to the port that the server had when the job was made, which may be another database's by now.
     ("cron.use_background_workers", "on"),
     ("datestyle", "iso, mdy"),
     ("default_text_search_config", "pg_catalog.english"),
+    // Otherwise the removal of old rows cancels a replica's query after 30 seconds.
+    ("hot_standby_feedback", "on"),
     ("lc_messages", LOCALE),
     ("lc_monetary", LOCALE),
     ("lc_numeric", LOCALE),
     ("lc_time", LOCALE),
     ("log_line_prefix", "%m [%p] %q%h %u %d "),
     ("log_timezone", "UTC"),
+    (POLICY_SIZING, "on"),
+    ("shared_preload_libraries", "pg_quorum,pg_stat_statements"),
     ("timezone", "UTC"),
     ("wal_level", "logical"),
 ];

@@ -29,7 +29,7 @@ const PASSWORD: &str = "pgpass";
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Writes the files that have changed. A running server needs a reload afterwards.
-pub fn write_local_files(Setup { spec, isolation }: &Setup, placement: &Placement) -> Result<()> {
+pub fn write_local_files(Setup { spec, isolation, .. }: &Setup, placement: &Placement) -> Result<()> {
     let credentials = &spec.credentials;
     let joined = |pair: &api::KeyPair| format!("{}\n{}", pair.certificate, pair.key);
     write(SERVER_PAIR, &joined(&credentials.server))?;

@@ -16,7 +16,7 @@ pub mod usage;
 
 use std::path::Path;
 
-pub use configuration::{configure, update_naptime};
+pub use configuration::{configure, update_sizing};
 pub use create::Source;
 pub use local_files::{LOCAL_CONF, client_config, fetch_wal, tls_files, write_local_files};
 

@@ -3,8 +3,18 @@
 use api::Policy;
 use pgdata::configuration::{Configuration, Parameters};
 
-/// The only one of these parameters that changes without a restart.
-pub const NAPTIME: &str = "autovacuum_naptime";
+const NAPTIME: &str = "autovacuum_naptime";
+/// Those of these parameters that change without a restart.
+pub const RELOADABLE: [&str; 4] = [
+    NAPTIME,
+    "effective_cache_size",
+    "maintenance_work_mem",
+    "work_mem",
+];
+/// Without it, only the first four parameters follow the policy, and `shared_buffers` only its minimum.
+pub const POLICY_SIZING: &str = "pg_quorum.policy_sizing";
+/// The most that the maximum memory gives. A start clears the buffers' headers, and a used buffer stays in memory until a sleep.
+const MAX_SHARED_BUFFERS: u64 = 2 << 30;
 const DEFAULT_NAPTIME_S: u64 = 60;
 const MIN_SHARED_BUFFERS: u64 = 128 << 20;
 const MEMORY_PER_CONNECTION: u64 = 10 << 20;
@@ -18,20 +28,46 @@ const POSTMASTER_BYTES: u64 = 32 << 20;
 /// volume do not count as set.
 pub fn parameters(policy: &Policy, volume: &Configuration) -> Parameters {
     let memory = policy.memory_bytes;
-    let buffers = format!("{}MB", (memory.min / 4).max(MIN_SHARED_BUFFERS) >> 20);
+    let (chosen, mut sized) = (volume.effective(), Parameters::new());
+    let follows_maximum = chosen
+        .get(POLICY_SIZING)
+        .is_some_and(|it| ["on", "true", "yes", "1"].contains(&&*it.to_lowercase()));
+    let megabytes = |bytes: u64| format!("{}MB", bytes >> 20);
+    let of_maximum = if follows_maximum {
+        (memory.max / 16).min(MAX_SHARED_BUFFERS)
+    } else {
+        0
+    };
+    let buffers = megabytes((memory.min / 4).max(of_maximum).max(MIN_SHARED_BUFFERS));
     let connections = (memory.max / MEMORY_PER_CONNECTION).clamp(100, 5000);
     // A sleep waits for an autovacuum that is due, so that should begin before the idle time is over.
     let naptime_s = match policy.sleep_after_ms {
         0 => DEFAULT_NAPTIME_S,
         idle_ms => (idle_ms / 2000).clamp(1, DEFAULT_NAPTIME_S),
     };
-    let (chosen, mut sized) = (volume.effective(), Parameters::new());
-    for (name, of_initdb, value) in [
+    let always = [
         ("shared_buffers", "128MB", buffers),
         ("max_connections", "100", connections.to_string()),
         ("max_wal_senders", "10", WAL_SENDERS.to_string()),
         (NAPTIME, "1min", format!("{naptime_s}s")),
-    ] {
+    ];
+    let by_maximum = [
+        ("effective_cache_size", "4GB", megabytes(memory.max / 4 * 3)),
+        (
+            "maintenance_work_mem",
+            "64MB",
+            megabytes((memory.max / 32).clamp(64 << 20, 1 << 30)),
+        ),
+        (
+            "work_mem",
+            "4MB",
+            megabytes((memory.max / 512).clamp(4 << 20, 64 << 20)),
+        ),
+    ];
+    for (name, of_initdb, value) in always
+        .into_iter()
+        .chain(by_maximum.into_iter().filter(|_| follows_maximum))
+    {
         if !volume.overrides.contains_key(name) && chosen.get(name).is_none_or(|chosen| chosen == of_initdb) {
             sized.insert(name.to_owned(), value);
         }
@@ -75,6 +111,24 @@ mod tests {
             (NAPTIME.into(), "60s".into()),
         ]);
         assert_eq!(parameters(&Policy::default(), &volume), expected);
+    }
+
+    #[test]
+    fn only_a_new_database_is_sized_by_its_maximum() {
+        let (mut policy, mut volume) = (Policy::default(), Configuration::default());
+        policy.memory_bytes.max = 64 << 30;
+        let sizes = |volume: &Configuration| {
+            let names = [
+                "shared_buffers",
+                "effective_cache_size",
+                "maintenance_work_mem",
+                "work_mem",
+            ];
+            names.map(|name| parameters(&policy, volume).remove(name).unwrap_or_default())
+        };
+        assert_eq!(sizes(&volume), ["128MB", "", "", ""]);
+        volume.parameters.insert(POLICY_SIZING.into(), "on".into());
+        assert_eq!(sizes(&volume), ["2048MB", "49152MB", "1024MB", "64MB"]);
     }
 
     #[test]

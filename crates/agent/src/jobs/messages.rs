@@ -1,8 +1,9 @@
 //! The requests for jobs. They have secrets, and so no `Debug`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use api::{Awaited, Cutover, Dump, Password, Problem};
+use api::{Awaited, Cutover, Dump, Event, Interrupt, Password, Problem, Session, Statement};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 use uuid::Uuid;
@@ -22,6 +23,35 @@ pub enum JobRequest {
         offset: u64,
     },
     EndDownload,
+    /// These two leave the running job alone.
+    Observe(Wanted),
+    Interrupt(Interrupt),
+}
+
+/// The parts of an [`Observation`] that are too costly for each second.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Wanted {
+    pub statements: bool,
+    pub sessions: bool,
+    pub restart: bool,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Observation {
+    /// The number of active sessions by their wait event.
+    pub waits: BTreeMap<String, u32>,
+    /// These four are what has happened since the last observation that had them.
+    pub cache_hits: u64,
+    pub cache_misses: u64,
+    pub crashes: Vec<Event>,
+    pub statements: Vec<Statement>,
+    pub sessions: Vec<Session>,
+    pub notes: Vec<String>,
+    /// For a restart: whether a failover would empty a table, and the present values of the parameters that would change.
+    pub has_unlogged_rows: bool,
+    pub running_values: BTreeMap<String, String>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -112,6 +142,7 @@ pub struct JobState {
     pub seconds: f64,
     /// The answer to a download, in base64.
     pub part: String,
+    pub observation: Option<Box<Observation>>,
 }
 
 pub type JobReply = Result<JobState, Problem>;

@@ -22,7 +22,8 @@ const MAX_NAMED: usize = 8;
 const OWN_OPTIONS: &str = "-c role=none -c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=0 \
     -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0 -c temp_file_limit=-1 -c session_preload_libraries= \
     -c local_preload_libraries= -c session_replication_role=replica -c lc_messages=C -c log_statement=none \
-    -c log_min_error_statement=panic -c log_min_duration_statement=-1 -c synchronous_commit=on";
+    -c log_min_error_statement=panic -c log_min_duration_statement=-1 -c pg_stat_statements.track=none \
+    -c synchronous_commit=on";
 /// Makes any session print the same text for the same value. Poolers refuse these as options of the connection.
 const PREAMBLE: &str = "SET client_encoding = 'UTF8'; SET search_path = pg_catalog; SET standard_conforming_strings = on;
     SET default_transaction_read_only = off; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0;

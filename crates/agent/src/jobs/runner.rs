@@ -163,6 +163,7 @@ pub(crate) async fn reply(status: &Arc<Status>, request: JobRequest) -> JobReply
             .map(|()| String::new()),
         JobRequest::Download { dump, offset } => dump_file::read(&runner.work()?, dump, offset).await,
         JobRequest::EndDownload => dump_file::end_download(&runner.work()?).map(|()| String::new()),
+        JobRequest::Observe(_) | JobRequest::Interrupt(_) => unreachable!("the monitor answers these"),
     };
     let part = part.map_err(|error| error.downcast().unwrap_or_else(Problem::unavailable))?;
     Ok(JobState {

@@ -72,7 +72,7 @@ async fn exchange(connection: &mut Connection, uid: &str, handler: &Handler) -> 
     let Addressed { pod_uid, request } = receive(connection).await?;
     match request {
         _ if pod_uid != uid => Err(io::Error::other("the request is for another pod")),
-        Incoming::Job(request) => send(connection, &crate::jobs::reply(&handler.status, request).await).await,
+        Incoming::Job(request) => send(connection, &handler.job(request).await).await,
         Incoming::Setup(PodSetup::Compute(request)) => send(connection, &handler.set_up(request)).await,
         Incoming::Other(PodRequest::Compute(request)) => {
             send(connection, &handler.reply(*request).await).await

@@ -8,9 +8,13 @@
 //! * `disk_budget`: the space for temporary files and unlogged tables
 //! * `roles`, `settings`: changes on the writer
 //! * `pending`: parameters that await a restart
+//! * `insight`: waits, sessions and statements
+//! * `crashes`: processes that were killed, and why
 
 mod awake;
+mod crashes;
 mod disk_budget;
+mod insight;
 pub mod limits;
 mod monitor;
 mod pending;
@@ -19,6 +23,7 @@ mod roles;
 mod session;
 mod settings;
 
+pub use crashes::Crashes;
 pub use monitor::{Job, Monitor, Task};
 pub use postmaster::{Postmaster, Startup};
 pub use roles::set_owner;

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use api::{AwakeReason, Problem};
+use api::{AwakeReason, Interrupt, Problem};
 use pgdata::ComputeIdentity;
 use pgdata::configuration::{ConfigurationState, HBA, IDENT};
 use quorum::succession::STANDBY_LIMITS;
@@ -16,12 +16,14 @@ use tokio_postgres::error::SqlState;
 
 use super::awake::{Activities, WORKERS};
 use super::disk_budget::Budget;
+use super::insight::{self, Baseline};
 use super::limits::{self, Limits};
-use super::pending::pending_restart;
+use super::pending::{has_new_release, pending_restart};
 use super::session::{Clients, Session, sql_state};
 use super::{roles, settings};
-use crate::directory::{logged_limits, pgdata, sizing, update_naptime};
-use crate::messages::{Alteration, Phase, Setup, StandbyLimits};
+use crate::directory::{logged_limits, pgdata, sizing, update_sizing};
+use crate::jobs::messages::{Observation, Wanted};
+use crate::messages::{Alteration, NEW_RELEASE, Phase, Setup, StandbyLimits};
 use crate::process::{self, Process};
 use crate::status::{MAX_SILENCE, Status};
 
@@ -43,6 +45,8 @@ pub enum Task {
     StopIfIdle(Duration),
     Drain,
     Alter(Alteration),
+    Observe(Wanted, oneshot::Sender<Observation>),
+    Interrupt(Interrupt),
 }
 
 pub struct Job {
@@ -55,6 +59,7 @@ pub struct Monitor<'a> {
     status: &'a Status,
     changes: watch::Receiver<Setup>,
     observer: Option<Observer<'a>>,
+    baseline: Baseline,
 }
 
 impl<'a> Monitor<'a> {
@@ -63,6 +68,7 @@ impl<'a> Monitor<'a> {
             status,
             changes: status.setup.subscribe(),
             observer: None,
+            baseline: Baseline::default(),
         }
     }
 
@@ -71,7 +77,12 @@ impl<'a> Monitor<'a> {
         loop {
             let mut outcome = Observer::connect(self.status, postmaster).await;
             while let Ok(observer) = outcome {
-                let Err(error) = self.observer.insert(observer).run(jobs, &mut self.changes).await;
+                // A crash is logged before the other sessions end, but may be read after that.
+                if let Some(end) = self.status.log.take_crash() {
+                    self.status.crashes.lock().note(end);
+                }
+                let observer = self.observer.insert(observer);
+                let Err(error) = observer.run(jobs, &mut self.changes, &mut self.baseline).await;
                 (self.observer, lost_at) = (None, Instant::now());
                 // A user may have terminated only this session, which does not change the phase.
                 outcome = Observer::connect(self.status, postmaster).await;
@@ -169,11 +180,16 @@ impl<'a> Observer<'a> {
         &mut self,
         jobs: &mut mpsc::Receiver<Job>,
         changes: &mut watch::Receiver<Setup>,
+        baseline: &mut Baseline,
     ) -> Result<Infallible> {
+        let mut next_tick = tokio::time::Instant::now() + TICK;
         loop {
             tokio::select! {
                 () = self.session.closed() => anyhow::bail!("the session has ended"),
-                () = sleep(TICK) => self.tick().await?,
+                () = tokio::time::sleep_until(next_tick) => {
+                    self.tick().await?;
+                    next_tick = tokio::time::Instant::now() + TICK;
+                }
                 Ok(()) = changes.changed() => {
                     process::signal(self.postmaster, Signal::HUP);
                     (self.settings_due, self.disk_budget) = (Instant::now(), Budget::new());
@@ -181,7 +197,7 @@ impl<'a> Observer<'a> {
                 }
                 Some(job) = jobs.recv() => {
                     if !job.done.is_closed() {
-                        let outcome = self.perform(job.task).await;
+                        let outcome = self.perform(job.task, baseline).await;
                         let _ = job.done.send(outcome.map_err(|error| error.downcast().unwrap_or_else(Problem::unavailable)));
                     }
                 }
@@ -270,7 +286,7 @@ impl<'a> Observer<'a> {
     async fn check_settings(&mut self, clients: &Clients) -> Result<()> {
         self.settings_due = Instant::now() + SETTINGS_INTERVAL;
         let policy = self.status.spec().policy;
-        if tokio::task::spawn_blocking(move || update_naptime(&policy)).await?? {
+        if tokio::task::spawn_blocking(move || update_sizing(&policy)).await?? {
             self.activities.restart_autovacuum_wait();
             process::signal(self.postmaster, Signal::HUP);
         }
@@ -297,7 +313,10 @@ impl<'a> Observer<'a> {
             );
         }
         self.set_warnings("settings", warnings);
-        let pending = pending_restart(&self.session, &state, &spec.policy).await?;
+        let mut pending = pending_restart(&self.session, &state, &spec.policy).await?;
+        if has_new_release(self.postmaster, &self.status.placement.bin_directory) {
+            pending.push(NEW_RELEASE.to_owned());
+        }
         self.status.update(|report| report.pending_restart = pending);
         if clients.is_replica {
             let logged = logged_limits()?;
@@ -321,9 +340,19 @@ impl<'a> Observer<'a> {
             .update(|report| report.warnings = self.warnings.values().flatten().cloned().collect());
     }
 
-    async fn perform(&mut self, task: Task) -> Result<()> {
+    async fn perform(&mut self, task: Task, baseline: &mut Baseline) -> Result<()> {
         let clients = self.observe().await?;
         match task {
+            Task::Observe(wanted, answer) => {
+                let pending = self.status.report().pending_restart;
+                let mut observation = baseline
+                    .observe(&self.session, &clients, wanted, &pending)
+                    .await?;
+                observation.crashes = std::mem::take(&mut self.status.crashes.lock().unreported);
+                drop(answer.send(observation));
+                Ok(())
+            }
+            Task::Interrupt(request) => insight::interrupt(&self.session, &request).await,
             Task::Drain => {
                 self.status
                     .update(|report| report.is_draining = clients.is_replica);

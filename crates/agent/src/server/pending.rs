@@ -1,5 +1,9 @@
 //! Finds the parameters with which the next start would differ from this one.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
 use anyhow::Result;
 use api::Policy;
 use pgdata::configuration::{ConfigurationState, is_local_parameter};
@@ -16,6 +20,20 @@ const QUERY: &str = "
            pending_restart AND (source = 'configuration file' AND setting <> boot_val
                                 OR name IN (SELECT lower(name) FROM pg_file_settings))
     FROM pg_settings WHERE context = 'postmaster'";
+
+/// How long a new program must have been in place. The rest of its package is installed meanwhile.
+const SETTLING_S: i64 = 10;
+
+/// Whether another file has taken the place of the server's program.
+pub fn has_new_release(postmaster: u32, bin_directory: &Path) -> bool {
+    let (running, installed) = (
+        fs::metadata(format!("/proc/{postmaster}/exe")),
+        fs::metadata(bin_directory.join("postgres")),
+    );
+    // The program in that directory may be a script that has started the running one.
+    running.is_ok_and(|running| running.nlink() == 0)
+        && installed.is_ok_and(|it| (jiff::Timestamp::now().as_second() - it.ctime()).abs() >= SETTLING_S)
+}
 
 pub async fn pending_restart(
     session: &Session,

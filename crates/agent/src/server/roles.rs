@@ -1,19 +1,45 @@
 //! The roles that the supervisor manages. The server gets SCRAM verifiers, never passwords.
 
+use std::num::NonZeroU32;
+
 use anyhow::{Result, bail, ensure};
 use api::Problem;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use pgdata::configuration::{COMPANION_ROLE, REPLICATION_ROLE};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::{md5, scram_sha_256};
+use ring::digest::{SHA256, digest};
+use ring::{hmac, pbkdf2};
 use types::PgMajor;
 
 use super::session::Session;
 use crate::messages::{APP, OWNER};
 use crate::status::Status;
 
+/// Returns the same verifier each time (RFC 5802), because pools log in with keys that depend on its salt, also after a restore.
+/// The supervisor's passwords are too long to be guessed from that salt.
+fn stable_verifier(password: &str) -> String {
+    const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
+    let (seed, mut salted) = (digest(&SHA256, format!("salt {password}").as_bytes()), [0; 32]);
+    let salt = &seed.as_ref()[..16];
+    pbkdf2::derive(
+        pbkdf2::PBKDF2_HMAC_SHA256,
+        ITERATIONS,
+        salt,
+        password.as_bytes(),
+        &mut salted,
+    );
+    let [client, server] = ["Client Key", "Server Key"]
+        .map(|name| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), name.as_bytes()));
+    let [salt, stored, server] = [salt, digest(&SHA256, client.as_ref()).as_ref(), server.as_ref()]
+        .map(|bytes| BASE64_STANDARD.encode(bytes));
+    format!("SCRAM-SHA-256${ITERATIONS}:{salt}${stored}:{server}")
+}
+
 pub async fn set_password(session: &Session, role: &str, password: &str, create: bool) -> Result<()> {
     let (identifier, literal) = (escape_identifier(role), escape_literal(role));
-    let verifier = escape_literal(&scram_sha_256(password.as_bytes()));
+    let verifier = escape_literal(&stable_verifier(password));
     if session
         .first(&format!("SELECT 1 FROM pg_authid WHERE rolname = {literal}"))
         .await?
@@ -52,7 +78,7 @@ pub async fn set_password(session: &Session, role: &str, password: &str, create:
 /// Sets the password of the role [`OWNER`]. A new one takes the database [`APP`] over from its superuser.
 pub async fn set_owner(status: &Status, password: &str) -> Result<()> {
     let session = Session::open(status, "postgres").await?;
-    let verifier = escape_literal(&scram_sha_256(password.as_bytes()));
+    let verifier = escape_literal(&stable_verifier(password));
     let login = format!("LOGIN PASSWORD {verifier} VALID UNTIL 'infinity'");
     let existing = format!("SELECT 1 FROM pg_authid WHERE rolname = '{OWNER}'");
     if session.first(&existing).await?.is_some() {

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio_postgres::error::{DbError, SqlState};
@@ -62,6 +63,10 @@ pub struct Clients {
     pub link_pid: Option<u32>,
     pub commits: u64,
     pub commit_wait_us: u64,
+    #[serde(default)]
+    pub cache_hits: u64,
+    #[serde(default)]
+    pub cache_misses: u64,
 }
 
 pub struct Session {
@@ -136,6 +141,15 @@ impl Session {
 
     pub async fn value(&self, sql: &str) -> Result<String> {
         self.first(sql).await?.context("the server has returned no row")
+    }
+
+    /// Returns the JSON that an expression gives. It may have bytes of other databases' encodings, which the server would refuse to send.
+    pub async fn json<T: DeserializeOwned>(&self, expression: &str) -> Result<T> {
+        let query = format!(
+            "SET LOCAL client_encoding = SQL_ASCII; SELECT encode(textsend(({expression})::text), 'hex')"
+        );
+        let bytes = hex::decode(self.value(&query).await?)?;
+        Ok(serde_json::from_str(&String::from_utf8_lossy(&bytes))?)
     }
 
     /// Waits up to a second until the nodes have confirmed a new writer's lease. Until then, it refuses the gateway's clients.

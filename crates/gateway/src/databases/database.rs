@@ -1,5 +1,6 @@
 //! The state that the sessions of one database share with its lookups and wakes.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,8 @@ pub struct Database {
     pub view: watch::Sender<View>,
     pub balance: Mutex<Balance>,
     pub held: Count,
+    /// The client that has last asked for a wake.
+    pub(super) waker: Mutex<Option<IpAddr>>,
     /// Clients apart from those of ignored roles.
     pub(super) users: Count,
     pub(super) ignored: Count,
@@ -48,6 +51,7 @@ impl Database {
             view: watch::Sender::default(),
             balance: Mutex::default(),
             held: Count::default(),
+            waker: Mutex::default(),
             users: Count::default(),
             ignored: Count::default(),
             looked_up_at: watch::Sender::default(),
@@ -90,7 +94,8 @@ impl Database {
         self.lookup_demand.notify_one();
     }
 
-    pub fn request_wake(&self) {
+    pub fn request_wake(&self, client: IpAddr) {
+        *self.waker.lock() = Some(client.to_canonical());
         self.wake_demand.notify_one();
     }
 

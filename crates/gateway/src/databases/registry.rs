@@ -38,6 +38,14 @@ impl Databases {
         database.visit(destination.is_ignored())
     }
 
+    /// Counts the connections to a database's servers, held ones included.
+    pub fn clients_of(&self, destination: &Destination) -> usize {
+        let watched = self.watched.lock();
+        watched
+            .get(&destination.route.volume)
+            .map_or(0, |database| database.clients())
+    }
+
     pub fn held(&self) -> usize {
         self.watched
             .lock()

@@ -37,7 +37,12 @@ pub async fn on_demand(database: &Database, supervisor: &api::Client, routes: &R
 }
 
 async fn wake(database: &Database, supervisor: &api::Client, routes: &Routes) -> Result<Server, String> {
-    let path = format!("/v1/gateway/wake/{}", database.volume);
+    let client = database.waker.lock().map(|client| format!("?client={client}"));
+    let path = format!(
+        "/v1/gateway/wake/{}{}",
+        database.volume,
+        client.unwrap_or_default()
+    );
     match timeout(WAKE_TIMEOUT, supervisor.call(api::Method::POST, &path)).await {
         Ok(Ok(Woken { host, port })) => Ok(Server::new(&host, port, None)),
         Ok(Err(ClientError::Refused(problem))) => {

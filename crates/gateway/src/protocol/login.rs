@@ -63,9 +63,25 @@ impl LoginScanner {
     }
 }
 
+/// Returns a message with its header.
+pub fn message(kind: u8, body: &[u8]) -> Vec<u8> {
+    [&[kind], &(body.len() as u32 + 4).to_be_bytes()[..], body].concat()
+}
+
+/// The messages of the type `R`, whose body begins with one of these codes.
+pub mod authentication {
+    pub const OK: u32 = 0;
+    pub const MD5: u32 = 5;
+    pub const SASL: u32 = 10;
+    pub const SASL_CONTINUE: u32 = 11;
+    pub const SASL_FINAL: u32 = 12;
+
+    pub fn message(code: u32, rest: &[u8]) -> Vec<u8> {
+        super::message(b'R', &[&code.to_be_bytes(), rest].concat())
+    }
+}
+
 fn interpret(kind: u8, body: &[u8]) -> Option<LoginEvent> {
-    const AUTHENTICATION_OK: u32 = 0;
-    const AUTHENTICATION_MD5: u32 = 5;
     let field = |kind: u8| {
         let found = body
             .split(|byte| *byte == 0)
@@ -74,9 +90,9 @@ fn interpret(kind: u8, body: &[u8]) -> Option<LoginEvent> {
     };
     match kind {
         b'R' => match u32::from_be_bytes(*body.first_chunk()?) {
-            AUTHENTICATION_OK => None,
+            authentication::OK => None,
             method => Some(LoginEvent::Challenge {
-                is_md5: method == AUTHENTICATION_MD5,
+                is_md5: method == authentication::MD5,
             }),
         },
         b'K' => CancelKey::parse(body).map(LoginEvent::Key),
@@ -105,10 +121,6 @@ mod tests {
             assert!(scanner.kept.len() <= KEPT_BYTES);
         }
         events
-    }
-
-    fn message(kind: u8, body: &[u8]) -> Vec<u8> {
-        [&[kind], &(body.len() as u32 + 4).to_be_bytes()[..], body].concat()
     }
 
     proptest! {

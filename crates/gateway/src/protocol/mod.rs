@@ -3,9 +3,11 @@
 //! The fuzzers compile this module alone, so it uses only the standard library.
 
 mod login;
+mod prepared;
 mod refusal;
 mod startup;
 
-pub use login::{LoginEvent, LoginScanner};
+pub use login::{LoginEvent, LoginScanner, authentication, message};
+pub use prepared::NamedStatementScanner;
 pub use refusal::{Refusal, sqlstate};
 pub use startup::{CancelKey, MAX_PACKET_BYTES, Packet, Startup};

@@ -2,14 +2,19 @@
 
 use std::fmt;
 
+use super::message;
+
 pub mod sqlstate {
     pub const SUCCESSFUL_COMPLETION: &str = "00000";
     pub const CONNECTION_REJECTED: &str = "08004";
     pub const PROTOCOL_VIOLATION: &str = "08P01";
     pub const FEATURE_NOT_SUPPORTED: &str = "0A000";
     pub const INVALID_AUTHORIZATION: &str = "28000";
+    pub const INVALID_PASSWORD: &str = "28P01";
     pub const UNKNOWN_DATABASE: &str = "3D000";
+    pub const INSUFFICIENT_PRIVILEGE: &str = "42501";
     pub const TOO_MANY_CONNECTIONS: &str = "53300";
+    pub const WRONG_STATE: &str = "55000";
     pub const ADMIN_SHUTDOWN: &str = "57P01";
     pub const CANNOT_CONNECT_NOW: &str = "57P03";
 }
@@ -56,7 +61,7 @@ impl Refusal {
             body.push(0);
         }
         body.push(0);
-        [b"E", &(body.len() as u32 + 4).to_be_bytes()[..], &body].concat()
+        message(b'E', &body)
     }
 }
 

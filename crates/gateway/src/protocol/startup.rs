@@ -4,11 +4,12 @@
 //!  length, with itself: u32 │ version or request code: u32 │ name \0 value \0 … \0, or a cancel key, or nothing
 //! ```
 
-use super::{Refusal, sqlstate};
+use super::{Refusal, message, sqlstate};
 
 /// `MAX_STARTUP_PACKET_LENGTH`.
 pub const MAX_PACKET_BYTES: usize = 10_000;
 
+const VERSION_3_0: u32 = 3 << 16;
 const CANCEL: u32 = (1234 << 16) | 5678;
 const SSL: u32 = (1234 << 16) | 5679;
 const GSS: u32 = (1234 << 16) | 5680;
@@ -103,6 +104,16 @@ pub struct Startup {
 }
 
 impl Startup {
+    pub fn new(user: &[u8], database: &[u8]) -> Startup {
+        Startup {
+            version: VERSION_3_0,
+            parameters: vec![
+                (b"user".into(), user.into()),
+                (b"database".into(), database.into()),
+            ],
+        }
+    }
+
     fn parse(version: u32, mut rest: &[u8]) -> Option<Startup> {
         let mut parameters = Vec::new();
         loop {
@@ -124,8 +135,33 @@ impl Startup {
     }
 
     pub fn set(&mut self, name: &str, value: &[u8]) {
-        self.parameters.retain(|(other, _)| other != name.as_bytes());
+        self.remove(name);
         self.parameters.push((name.into(), value.into()));
+    }
+
+    pub fn remove(&mut self, name: &str) {
+        self.parameters.retain(|(other, _)| other != name.as_bytes());
+    }
+
+    /// Makes this a request for protocol 3.0 without extensions. Returns the message that tells the client so, if it needs one.
+    pub fn negotiate_down(&mut self) -> Vec<u8> {
+        let extensions = self
+            .parameters
+            .extract_if(.., |(name, _)| name.starts_with(b"_pq_."));
+        let names = Vec::from_iter(extensions.map(|(name, _)| [name, vec![0]].concat()));
+        if std::mem::replace(&mut self.version, VERSION_3_0) == VERSION_3_0 && names.is_empty() {
+            return Vec::new();
+        }
+        let count = names.len() as u32;
+        message(
+            b'v',
+            &[
+                &VERSION_3_0.to_be_bytes()[..],
+                &count.to_be_bytes(),
+                &names.concat(),
+            ]
+            .concat(),
+        )
     }
 
     fn encode_parameters(&self) -> Vec<u8> {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use api::{DatabaseName, READER_SUFFIX};
+use api::{DatabaseName, POOL_SUFFIX, READER_SUFFIX};
 use ipnet::IpNet;
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsConnector;
@@ -16,8 +16,7 @@ use crate::protocol::{Refusal, sqlstate};
 
 /// Its password is on every compute, and its access rule precedes those of the users.
 const REPLICATION_ROLE: &[u8] = b"quorum_replica";
-const NAMING_HINT: &str =
-    "Connect as ROLE.NAME, or as ROLE.NAME-ro for a reader. \"quorumctl database list\" shows the names.";
+const NAMING_HINT: &str = "Connect as ROLE.NAME, or as ROLE.NAME-ro for a reader, with ~pool after either for a pool. \"quorumctl database list\" shows the names.";
 
 /// One version of the routes, ready for use.
 pub struct Table {
@@ -52,6 +51,7 @@ pub struct Destination {
     /// The user without the database's name.
     pub role: Vec<u8>,
     pub is_reader: bool,
+    pub is_pooled: bool,
 }
 
 impl Destination {
@@ -145,7 +145,8 @@ impl Table {
             .and_then(|host| self.split_host(host));
         let (endpoint, role) = match (by_host, split_user(&request.user)) {
             (Some(host), Some((user, role))) if host.name == user.name => {
-                (if host.is_reader { host } else { user }, role)
+                let is_reader = host.is_reader || user.is_reader;
+                (Endpoint { is_reader, ..user }, role)
             }
             // The host may be that of one gateway among several.
             (Some(host), Some(user)) if !self.routes.contains_key(&host.name) => user,
@@ -175,6 +176,7 @@ impl Table {
             route: Arc::clone(route),
             role: role.to_vec(),
             is_reader: endpoint.is_reader,
+            is_pooled: endpoint.is_pooled,
         })
     }
 
@@ -185,18 +187,22 @@ impl Table {
     }
 }
 
-/// `NAME` or `NAME-ro`.
+/// `NAME` or `NAME-ro`, and in a user name also either with `~pool`.
 struct Endpoint {
     name: DatabaseName,
     is_reader: bool,
+    is_pooled: bool,
 }
 
 impl Endpoint {
     fn parse(text: &str) -> Option<Endpoint> {
+        let pooled = text.strip_suffix(POOL_SUFFIX);
+        let text = pooled.unwrap_or(text);
         let stem = text.strip_suffix(READER_SUFFIX);
         Some(Endpoint {
             name: stem.unwrap_or(text).parse().ok()?,
             is_reader: stem.is_some(),
+            is_pooled: pooled.is_some(),
         })
     }
 }
@@ -257,7 +263,8 @@ mod tests {
         match table().resolve(&request) {
             Ok(found) => {
                 let verb = if found.is_reader { "reads" } else { "writes" };
-                format!("{} {verb} {}", found.role.escape_ascii(), found.route.name)
+                let pool = if found.is_pooled { ", pooled" } else { "" };
+                format!("{} {verb} {}{pool}", found.role.escape_ascii(), found.route.name)
             }
             Err(refusal) => refusal.sqlstate.into(),
         }
@@ -274,6 +281,9 @@ mod tests {
             ("shop.db.example", "app.shop-ro", "app reads shop"),
             ("gateway2.db.example", "app.shop", "app writes shop"),
             ("shop.elsewhere", "app.blog", "app writes blog"),
+            ("db.example", "app.shop~pool", "app writes shop, pooled"),
+            ("shop-ro.db.example", "app.shop~pool", "app reads shop, pooled"),
+            ("db.example", "a~pool.shop-ro~pool", "a~pool reads shop, pooled"),
             ("none.db.example", "app", "3D000"),
             ("db.example", "app", "28000"),
             ("db.example", ".shop", "28000"),

@@ -3,19 +3,30 @@
 use std::io::{self, ErrorKind};
 use std::time::SystemTime;
 
-use proxy_header::{Answer, Header};
+use proxy_header::{Answer, Header, ProbeAnswer};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::Gateway;
 use super::frontend::Origin;
 use super::stream::{self, Stream};
+use super::{Gateway, pool_login};
 use crate::protocol::{LoginEvent, LoginScanner, MAX_PACKET_BYTES, Packet, Refusal, Startup, sqlstate};
 use crate::routes::Destination;
+use crate::scram::Keys;
 
 /// How much of a server's first messages to keep back from the client.
-const MAX_GREETING_BYTES: usize = 16 << 10;
+pub const MAX_GREETING_BYTES: usize = 16 << 10;
+
+/// How far the gateway takes a login by itself.
+pub enum Purpose {
+    /// Until it is the client's turn.
+    Session,
+    /// Until the server has answered the probe, or refused.
+    Probe,
+    /// Until the server is ready for a query, or has refused.
+    Pool(Keys),
+}
 
 pub enum Failure {
     /// Another server or a later attempt may succeed.
@@ -41,12 +52,14 @@ pub struct Backend {
     pub stream: Stream,
     /// The server's bytes so far.
     pub greeting: Vec<u8>,
+    pub answer: Option<ProbeAnswer>,
 }
 
 /// A client's request, as the servers of its database get it.
 pub struct Login<'a> {
     gateway: &'a Gateway,
     pub destination: &'a Destination,
+    pub purpose: &'a Purpose,
     header: Header,
     packet: Vec<u8>,
     is_renamed: bool,
@@ -58,6 +71,7 @@ impl<'a> Login<'a> {
         origin: &Origin,
         mut startup: Startup,
         destination: &'a Destination,
+        purpose: &'a Purpose,
     ) -> Result<Login<'a>, Refusal> {
         let is_renamed = startup.get("user") != Some(&destination.role);
         // Drivers fill in the user if no database is given.
@@ -85,6 +99,7 @@ impl<'a> Login<'a> {
         Ok(Login {
             gateway,
             destination,
+            purpose,
             header,
             packet,
             is_renamed,
@@ -99,6 +114,9 @@ impl<'a> Login<'a> {
             None => stream::plain(socket),
         };
         stream::send(&mut stream, &self.packet).await?;
+        if !matches!(self.purpose, Purpose::Session) {
+            return pool_login::complete(self, stream).await;
+        }
         let (mut scanner, mut greeting) = (LoginScanner::default(), Vec::new());
         let mut is_clients_turn = false;
         while !is_clients_turn && greeting.len() < MAX_GREETING_BYTES {
@@ -114,7 +132,11 @@ impl<'a> Login<'a> {
             }
             stream.consume(length);
         }
-        Ok(Backend { stream, greeting })
+        Ok(Backend {
+            stream,
+            greeting,
+            answer: None,
+        })
     }
 
     #[expect(
@@ -123,9 +145,14 @@ impl<'a> Login<'a> {
     )]
     async fn send_header(&self, socket: &mut TcpStream) -> Result<(), Failure> {
         let route = &self.destination.route;
+        let purpose = match self.purpose {
+            Purpose::Session => proxy_header::Purpose::Session,
+            Purpose::Probe => proxy_header::Purpose::Probe,
+            Purpose::Pool(_) => proxy_header::Purpose::Pool,
+        };
         let header = self
             .header
-            .encode(&route.key, socket.local_addr()?, SystemTime::now());
+            .encode_for(purpose, &route.key, socket.local_addr()?, SystemTime::now());
         socket.write_all(&header).await?;
         match socket.read_u8().await.map(Answer::from_byte) {
             Ok(Some(Answer::Accepted)) => Ok(()),
@@ -164,10 +191,16 @@ impl<'a> Login<'a> {
     }
 
     /// Fails if the client is not to see this event.
-    fn check(&self, event: LoginEvent) -> Result<(), Failure> {
+    pub fn check(&self, event: LoginEvent) -> Result<(), Failure> {
         match event {
             LoginEvent::Error { sqlstate, message } => match sqlstate.as_str() {
                 sqlstate::CANNOT_CONNECT_NOW | sqlstate::ADMIN_SHUTDOWN => Err(Failure::Unavailable(message)),
+                // Pooled clients wait for a connection in any case, unless that is beyond the limit of a role or database.
+                sqlstate::TOO_MANY_CONNECTIONS
+                    if self.destination.is_pooled && !message.contains("too many connections for") =>
+                {
+                    Err(Failure::Unavailable(message))
+                }
                 sqlstate::TOO_MANY_CONNECTIONS => Err(Failure::Refused(Refusal::new(
                     sqlstate::TOO_MANY_CONNECTIONS,
                     message,

@@ -8,22 +8,35 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
 
 use super::{Gateway, stream};
-use crate::protocol::{CancelKey, Packet};
+use crate::protocol::{CancelKey, LoginEvent, LoginScanner, Packet};
 
 /// A gateway's answer to a forwarded request whose key it has. Without it, a dead peer would delay every such request.
 const DELIVERED: u8 = b'+';
 
-/// The server's address for each session of this gateway.
+/// The server's address for each session of this gateway. That of a PgBouncer is a path.
 #[derive(Clone, Default)]
 pub struct CancelKeys(Arc<Mutex<HashMap<CancelKey, String>>>);
 
 /// Removes a key when it is dropped.
-pub struct Registration(CancelKeys, CancelKey);
+struct Registration(CancelKeys, CancelKey);
 
 impl CancelKeys {
-    pub(super) fn register(&self, key: CancelKey, address: &str) -> Registration {
+    /// Returns a function for all bytes from a server. The key among them stays registered until the function is dropped.
+    pub fn watch(&self, address: String) -> impl FnMut(&[u8]) + use<> {
+        let (keys, mut scanner, mut registration) = (self.clone(), LoginScanner::default(), None);
+        move |mut bytes| {
+            while let Some(event) = scanner.next_event(&mut bytes) {
+                if let LoginEvent::Key(key) = event {
+                    registration.get_or_insert_with(|| keys.register(key, &address));
+                }
+            }
+        }
+    }
+
+    fn register(&self, key: CancelKey, address: &str) -> Registration {
         self.0.lock().insert(key.clone(), address.to_owned());
         Registration(self.clone(), key)
     }
@@ -76,14 +89,16 @@ async fn deliver(
     packet: &Packet,
     is_encrypted: bool,
 ) -> io::Result<Option<u8>> {
-    let mut encrypted = None;
-    if is_encrypted {
+    let mut opened = None;
+    if address.starts_with('/') {
+        opened = Some(stream::plain(UnixStream::connect(address).await?));
+    } else if is_encrypted {
         let socket = stream::connect(address).await?;
         let name = socket.peer_addr()?.ip().into();
-        encrypted = stream::request_tls(socket, &gateway.encryption.unverified, name).await?;
+        opened = stream::request_tls(socket, &gateway.encryption.unverified, name).await?;
     }
     // A server without TLS has sent the key in the clear anyway.
-    let mut stream = match encrypted {
+    let mut stream = match opened {
         Some(stream) => stream,
         None => stream::plain(stream::connect(address).await?),
     };

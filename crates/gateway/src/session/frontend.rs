@@ -17,6 +17,7 @@ use crate::protocol::{Packet, Refusal, sqlstate};
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The facts about a client's connection.
+#[derive(Clone)]
 pub struct Origin {
     pub client: SocketAddr,
     pub gateway: SocketAddr,
@@ -40,14 +41,14 @@ pub async fn open(gateway: &Gateway, mut socket: TcpStream) -> io::Result<Openin
         certificate: None,
         server_name: None,
     };
-    let mut first = [0];
+    let (mut first, limit) = ([0], gateway.limits.max_startup_bytes);
     socket.peek(&mut first).await?;
     let is_direct = first == [TLS_HANDSHAKE];
     if !is_direct {
-        let mut packet = read_packet(gateway, &mut socket).await?;
+        let mut packet = read_packet(limit, &mut socket).await?;
         if packet == Ok(Packet::GssRequest) {
             socket.write_all(b"N").await?;
-            packet = read_packet(gateway, &mut socket).await?;
+            packet = read_packet(limit, &mut socket).await?;
         }
         if packet != Ok(Packet::SslRequest) {
             return Ok(Opening {
@@ -73,7 +74,7 @@ pub async fn open(gateway: &Gateway, mut socket: TcpStream) -> io::Result<Openin
             "direct TLS needs the ALPN protocol \"postgresql\"",
         ))
     } else {
-        read_packet(gateway, &mut stream).await?
+        read_packet(limit, &mut stream).await?
     };
     Ok(Opening {
         stream,
@@ -82,13 +83,13 @@ pub async fn open(gateway: &Gateway, mut socket: TcpStream) -> io::Result<Openin
     })
 }
 
-async fn read_packet(
-    gateway: &Gateway,
+pub async fn read_packet(
+    max_bytes: usize,
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<Result<Packet, Refusal>> {
     let mut prefix = [0; 4];
     stream.read_exact(&mut prefix).await?;
-    let mut body = match Packet::body_length(prefix, gateway.limits.max_startup_bytes) {
+    let mut body = match Packet::body_length(prefix, max_bytes) {
         Ok(length) => vec![0; length],
         Err(refusal) => return Ok(Err(refusal)),
     };

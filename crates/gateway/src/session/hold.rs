@@ -1,13 +1,14 @@
 //! Holds a client until a server of its database has accepted it.
 
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use api::READER_SUFFIX;
+use api::{DatabaseName, READER_SUFFIX};
 use tokio::time::{sleep, timeout};
 
-use super::Gateway;
 use super::backend::{Backend, Failure, Login};
 use super::frontend::Origin;
+use super::{Gateway, Purpose};
 use crate::databases::{Database, Server, View, Visit};
 use crate::limits::{Slot, is_fair_share};
 use crate::protocol::{Refusal, Startup, sqlstate};
@@ -33,11 +34,7 @@ pub struct Placement {
     pub replica_slot: Option<Slot>,
 }
 
-pub async fn place(
-    gateway: &Gateway,
-    origin: &Origin,
-    startup: Startup,
-) -> Result<(Placement, Visit), Refusal> {
+fn request(origin: &Origin, startup: &Startup) -> Result<Request, Refusal> {
     let user = startup.get("user").filter(|user| !user.is_empty());
     let user = user.ok_or_else(|| {
         Refusal::new(
@@ -45,12 +42,16 @@ pub async fn place(
             "the startup packet names no user",
         )
     })?;
-    let request = Request {
+    Ok(Request {
         address: origin.client.ip(),
         server_name: origin.server_name.clone(),
         user: user.to_vec(),
-    };
-    let destination = gateway.routes.resolve(&request).await?;
+    })
+}
+
+/// Finds a new client's database.
+pub async fn resolve(gateway: &Gateway, origin: &Origin, startup: &Startup) -> Result<Destination, Refusal> {
+    let destination = gateway.routes.resolve(&request(origin, startup)?).await?;
     if startup.get("application_name") == Some(b"pg_isready") {
         // It takes any error but 57P03 for "accepting connections" (`internal_ping`, fe-connect.c 15.20).
         return Err(Refusal::new(
@@ -58,23 +59,43 @@ pub async fn place(
             "the gateway answers pg_isready itself",
         ));
     }
-    let visit = gateway.databases.visit(&destination);
+    Ok(destination)
+}
+
+/// Fails if a database with this many clients leaves too few connections to the others.
+pub fn check_share(gateway: &Gateway, name: &DatabaseName, clients: usize) -> Result<(), Refusal> {
     let free = gateway
         .limits
         .max_connections
         .saturating_sub(gateway.connections.get());
-    if !is_fair_share(visit.database.clients(), free)
-        && gateway.routes.table().is_some_and(|it| it.has_several())
-    {
-        let message = format!(
-            "database \"{}\" has its share of the gateway's connections",
-            visit.database.name
-        );
+    if !is_fair_share(clients, free) && gateway.routes.table().is_some_and(|it| it.has_several()) {
+        let message = format!("database \"{name}\" has its share of the gateway's connections");
         return Err(Refusal::new(sqlstate::TOO_MANY_CONNECTIONS, message)
             .with_hint("Close some, or raise the gateway's --max-connections."));
     }
+    Ok(())
+}
+
+pub async fn place(
+    gateway: &Gateway,
+    origin: &Origin,
+    startup: &Startup,
+    purpose: &Purpose,
+) -> Result<(Placement, Visit), Refusal> {
+    let request = request(origin, startup)?;
+    let destination = gateway.routes.resolve(&request).await?;
+    let (visit, name) = (gateway.databases.visit(&destination), &destination.route.name);
+    if let Purpose::Session = purpose {
+        check_share(
+            gateway,
+            name,
+            visit.database.clients() + gateway.poolers.clients_of(name),
+        )?;
+    }
     let mut hold = Hold {
         gateway,
+        purpose,
+        client: request.address,
         began: Instant::now(),
         visit,
         slot: None,
@@ -83,7 +104,7 @@ pub async fn place(
     };
     match timeout(
         gateway.limits.hold_timeout,
-        hold.run(origin, &startup, &request, destination),
+        hold.run(origin, startup, &request, destination),
     )
     .await
     {
@@ -94,6 +115,8 @@ pub async fn place(
 
 struct Hold<'a> {
     gateway: &'a Gateway,
+    purpose: &'a Purpose,
+    client: IpAddr,
     began: Instant,
     visit: Visit,
     /// Among the database's held clients, after the first round.
@@ -116,7 +139,7 @@ impl Hold<'_> {
         loop {
             let mut views = self.visit.database.view.subscribe();
             let view = views.borrow_and_update().clone();
-            let login = Login::new(self.gateway, origin, startup.clone(), &destination)?;
+            let login = Login::new(self.gateway, origin, startup.clone(), &destination, self.purpose)?;
             self.refuse_writer_of_follower(&destination).await?;
             if let Some(placement) = self.try_servers(&login, view).await? {
                 return Ok(placement);
@@ -137,7 +160,7 @@ impl Hold<'_> {
         let database = &self.visit.database;
         if destination.is_reader && database.is_stale() {
             if destination.route.is_managed && !destination.is_ignored() {
-                database.request_wake();
+                database.request_wake(self.client);
             }
             let _ = timeout(LOOKUP_TIMEOUT, database.looked_up_since(self.began)).await;
         }
@@ -244,7 +267,7 @@ impl Hold<'_> {
         } else if destination.route.is_managed
             && (destination.is_reader || database.view.borrow().source.is_none())
         {
-            database.request_wake();
+            database.request_wake(self.client);
         }
         Ok(())
     }

@@ -2,14 +2,16 @@
 //! and `relay` copies the rest.
 
 mod backend;
-mod cancel;
-mod frontend;
-mod hold;
-mod relay;
+pub mod cancel;
+pub mod frontend;
+pub mod hold;
+mod pool_login;
+pub mod relay;
 mod run;
 mod shared;
-mod stream;
+pub mod stream;
 
+pub use backend::Purpose;
 pub use cancel::CancelKeys;
-pub use run::run;
+pub use run::{close, converse, departure, refuse, run};
 pub use shared::Gateway;

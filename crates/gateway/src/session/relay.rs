@@ -6,19 +6,44 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use super::stream::{Duplex, Stream};
 
-/// Runs until the server has ended or the client cannot be written to. `observe` sees each byte from the server once.
-pub async fn relay(mut client: Stream, mut server: Stream, mut observe: impl FnMut(&[u8])) {
+/// Runs until the server has ended or the client cannot be written to. `observe` sees each byte from the server once it is written.
+/// The caller closes the client's connection. `admit` sees each byte from the client before that, and returns false to end the client's side there.
+pub async fn relay(
+    client: &mut Stream,
+    server: &mut Stream,
+    mut admit: impl FnMut(&[u8]) -> bool,
+    mut observe: impl FnMut(&[u8]),
+) {
     let (mut up, mut down) = (Direction::Copying, Direction::Copying);
-    let (mut client, mut server) = (Pin::new(&mut *client), Pin::new(&mut *server));
+    let (mut client, mut server) = (Pin::new(&mut **client), Pin::new(&mut **server));
+    // The number of bytes that have been admitted, but not written.
+    let admitted = AtomicUsize::new(0);
+    let mut admit = |bytes: &[u8]| admit(&bytes[admitted.swap(bytes.len(), Relaxed)..]);
+    let mut written = |bytes: &[u8]| admitted.store(admitted.load(Relaxed) - bytes.len(), Relaxed);
     poll_fn(|context| {
-        while let Poll::Ready(Err(_)) = up.poll(context, client.as_mut(), server.as_mut(), |_| {}) {
-            up = Direction::Discarding;
+        loop {
+            match (
+                up.poll(
+                    context,
+                    client.as_mut(),
+                    server.as_mut(),
+                    &mut admit,
+                    &mut written,
+                ),
+                up,
+            ) {
+                (Poll::Ready(Err(_)), _) => up = Direction::Discarding,
+                (Poll::Ready(Ok(())), Direction::Finished) => up = Direction::Closing,
+                _ => break,
+            }
         }
-        down.poll(context, server.as_mut(), client.as_mut(), &mut observe)
+        down.poll(context, server.as_mut(), client.as_mut(), |_| true, &mut observe)
             .map(drop)
     })
     .await;
@@ -30,6 +55,7 @@ enum Direction {
     /// TLS may have kept bytes for which the socket had no space.
     Flushing,
     /// The source has ended or failed.
+    Finished,
     Closing,
     /// The destination has failed. The source may not read until it has written everything.
     Discarding,
@@ -43,12 +69,14 @@ impl Direction {
         context: &mut Context<'_>,
         mut from: Pin<&mut dyn Duplex>,
         mut to: Pin<&mut dyn Duplex>,
+        mut admit: impl FnMut(&[u8]) -> bool,
         mut observe: impl FnMut(&[u8]),
     ) -> Poll<io::Result<()>> {
         loop {
             *self = match self {
                 Direction::Copying => match ready!(from.as_mut().poll_fill_buf(context)) {
-                    Ok([]) | Err(_) => Direction::Closing,
+                    Ok([]) | Err(_) => Direction::Finished,
+                    Ok(bytes) if !admit(bytes) => Direction::Finished,
                     Ok(bytes) => {
                         let count = ready!(to.as_mut().poll_write(context, bytes))?;
                         observe(&bytes[..count]);
@@ -73,7 +101,7 @@ impl Direction {
                         }
                     }
                 }
-                Direction::Ended => return Poll::Ready(Ok(())),
+                Direction::Finished | Direction::Ended => return Poll::Ready(Ok(())),
             };
         }
     }
@@ -93,11 +121,11 @@ mod tests {
     /// Returns the ends of a client and a server. Like TLS, the streams between them keep bytes until they are flushed.
     fn relayed() -> (DuplexStream, DuplexStream) {
         let ((client, front), (server, back)) = (duplex(100), duplex(1000));
-        tokio::spawn(relay(
-            Box::new(BufStream::new(front)),
-            Box::new(BufStream::new(back)),
-            |_| {},
-        ));
+        let [mut front, mut back] = [front, back].map(|end| Box::new(BufStream::new(end)) as Stream);
+        tokio::spawn(async move {
+            relay(&mut front, &mut back, |_| true, |_| {}).await;
+            front.shutdown().await
+        });
         (client, server)
     }
 

@@ -12,10 +12,11 @@ use super::frontend::{self, Opening, Origin};
 use super::hold::{self, Placement};
 use super::relay::relay;
 use super::stream::{self, Stream};
-use super::{Gateway, cancel};
+use super::{Gateway, Purpose, cancel};
 use crate::databases::Visit;
 use crate::limits::{Slot, Ticket};
-use crate::protocol::{LoginEvent, LoginScanner, Packet, Refusal, Startup, sqlstate};
+use crate::pool;
+use crate::protocol::{Packet, Refusal, Startup, sqlstate};
 
 /// How long to wait for a client to take the gateway's last bytes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,10 +44,21 @@ pub async fn run(gateway: Arc<Gateway>, socket: TcpStream, mut ticket: Ticket) -
     else {
         return Ok(());
     };
-    let placed = tokio::select! {
-        placed = Box::pin(hold::place(&gateway, &origin, startup)) => placed,
+    let found = tokio::select! {
+        found = Box::pin(hold::resolve(&gateway, &origin, &startup)) => found,
         error = departure(&mut stream) => return Err(error),
     };
+    let placed = match found {
+        Ok(destination) if destination.is_pooled => {
+            return Box::pin(pool::serve_client(&gateway, stream, origin, startup, destination)).await;
+        }
+        Ok(_) => tokio::select! {
+            placed = Box::pin(hold::place(&gateway, &origin, &startup, &Purpose::Session)) => placed,
+            error = departure(&mut stream) => return Err(error),
+        },
+        Err(refusal) => Err(refusal),
+    };
+    drop(startup);
     match placed {
         Ok((placement, visit)) => converse(&gateway, stream, placement, visit).await,
         Err(refusal) => refuse(&gateway, stream, &origin, &refusal).await,
@@ -97,7 +109,7 @@ async fn admit(gateway: &Gateway, socket: TcpStream) -> io::Result<Option<Admitt
 }
 
 /// Ends when a waiting client leaves. Bytes that it has sent ahead stay in the buffer.
-async fn departure(client: &mut Stream) -> io::Error {
+pub async fn departure(client: &mut Stream) -> io::Error {
     match client.fill_buf().await {
         Ok([]) => ErrorKind::UnexpectedEof.into(),
         Ok(_) => std::future::pending().await,
@@ -105,7 +117,7 @@ async fn departure(client: &mut Stream) -> io::Error {
     }
 }
 
-async fn converse(
+pub async fn converse(
     gateway: &Gateway,
     mut client: Stream,
     placement: Placement,
@@ -117,15 +129,7 @@ async fn converse(
         replica_slot,
     } = placement;
     gateway.counters.sessions.inc();
-    let (keys, address) = (gateway.cancel_keys.clone(), server.address.clone());
-    let (mut scanner, mut registration) = (LoginScanner::default(), None);
-    let mut note_key = move |mut bytes: &[u8]| {
-        while let Some(event) = scanner.next_event(&mut bytes) {
-            if let LoginEvent::Key(key) = event {
-                registration.get_or_insert_with(|| keys.register(key, &address));
-            }
-        }
-    };
+    let mut note_key = gateway.cancel_keys.watch(server.address.clone());
     note_key(&backend.greeting);
     timeout(
         gateway.limits.startup_timeout,
@@ -134,7 +138,11 @@ async fn converse(
     .await??;
     drop(backend.greeting);
     // A task of its own, so that a message polls nothing else.
-    let mut copying = tokio::spawn(relay(client, backend.stream, note_key));
+    let mut to_server = backend.stream;
+    let mut copying = tokio::spawn(async move {
+        relay(&mut client, &mut to_server, |_| true, note_key).await;
+        drop(client.shutdown().await);
+    });
     tokio::select! {
         ended = &mut copying => ended?,
         () = visit.database.superseded(server), if replica_slot.is_none() => {
@@ -146,7 +154,7 @@ async fn converse(
     Ok(())
 }
 
-async fn refuse(gateway: &Gateway, stream: Stream, origin: &Origin, refusal: &Refusal) -> io::Result<()> {
+pub async fn refuse(gateway: &Gateway, stream: Stream, origin: &Origin, refusal: &Refusal) -> io::Result<()> {
     if refusal.sqlstate != sqlstate::SUCCESSFUL_COMPLETION {
         gateway.counters.count_refusal(refusal);
         tracing::info!(client = %origin.client, "refused: {refusal}");
@@ -155,7 +163,7 @@ async fn refuse(gateway: &Gateway, stream: Stream, origin: &Origin, refusal: &Re
 }
 
 /// Reads until the client closes, because closing with unread bytes would reset the connection and could discard `last`.
-async fn close(mut stream: Stream, last: &[u8]) -> io::Result<()> {
+pub async fn close(mut stream: Stream, last: &[u8]) -> io::Result<()> {
     let closing = async {
         stream.write_all(last).await?;
         stream.shutdown().await?;

@@ -8,6 +8,7 @@ use crate::encryption::Encryption;
 use crate::limits::{Count, HalfOpen};
 use crate::metrics::Counters;
 use crate::options::Limits;
+use crate::pool::Poolers;
 use crate::routes::Routes;
 
 pub struct Gateway {
@@ -19,6 +20,7 @@ pub struct Gateway {
     pub encryption: Encryption,
     pub routes: Arc<Routes>,
     pub databases: Arc<Databases>,
+    pub poolers: Arc<Poolers>,
     pub cancel_keys: CancelKeys,
     pub half_open: HalfOpen,
     pub connections: Count,

@@ -135,6 +135,14 @@ impl Compute {
             .is_some_and(|setup| manifests.is_outdated(&seen.pod, &setup.spec, has_started))
     }
 
+    pub fn defers_replacement(&self) -> bool {
+        self.seen
+            .lock()
+            .setup
+            .as_ref()
+            .is_some_and(|setup| setup.defers_replacement)
+    }
+
     /// Returns the agent's last report, with the facts that only Kubernetes and the driver know.
     pub fn report(&self, now: Instant) -> Report {
         let (seen, name) = (self.seen.lock(), &self.name);

@@ -145,7 +145,15 @@ impl Pods {
         if reports.values().all(|report| !report.is_outdated) {
             return self.turns.lock().release(volume);
         }
+        let is_deferred = self
+            .computes_of(volume)
+            .iter()
+            .any(|compute| compute.defers_replacement());
         let (is_due, progress) = match *self.nodes_are_current.borrow() {
+            _ if is_deferred => {
+                self.turns.lock().release(volume);
+                (false, "will be replaced in the maintenance window")
+            }
             false => (false, "will be replaced after the storage nodes"),
             true if self.turns.lock().request(volume, Instant::now()) => (true, "are being replaced"),
             true => (false, "will be replaced after those of other databases"),
@@ -192,6 +200,12 @@ impl Driver for Pods {
         let mut reports = BTreeMap::from_iter(join_all(reports).await);
         self.pace_replacement(volume, &mut reports);
         reports
+    }
+
+    fn has_outdated(&self, volume: VolumeId) -> bool {
+        self.computes_of(volume)
+            .iter()
+            .any(|it| it.is_outdated(&self.manifests))
     }
 
     async fn start(&self, slot: Slot, spec: &Spec, role: StartAs) -> Result<(), Problem> {

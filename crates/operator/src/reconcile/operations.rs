@@ -166,6 +166,7 @@ impl Reconciler {
         if wanted.is_protected.is_some_and(|it| it != is_protected)
             || wanted.allows_direct_clients.is_some()
             || wanted.local_disk_bytes.is_some()
+            || wanted.maintenance_window.is_some()
         {
             self.service.change_lifecycle(name, wanted).await?;
         }

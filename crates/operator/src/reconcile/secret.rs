@@ -42,17 +42,25 @@ impl Secrets {
         secret.metadata.name = Some(name.clone());
         secret.metadata.owner_references = Some(Vec::from_iter(resource.owner_ref(&())));
         secret.labels_mut().insert(label, value);
-        let of_owner = [
-            ("owner-uri", &details.owner_uri),
-            ("owner-reader-uri", &details.owner_reader_uri),
+        let pooled = details.pooled.as_ref();
+        let optional = [
+            ("owner-uri", details.owner_uri.as_ref()),
+            ("owner-reader-uri", details.owner_reader_uri.as_ref()),
+            ("pooled-uri", pooled.map(|it| &it.uri)),
+            ("pooled-reader-uri", pooled.map(|it| &it.reader_uri)),
+            ("pooled-owner-uri", pooled.and_then(|it| it.owner_uri.as_ref())),
+            (
+                "pooled-owner-reader-uri",
+                pooled.and_then(|it| it.owner_reader_uri.as_ref()),
+            ),
         ];
         let entries = self
             .entries(access)?
             .into_iter()
             .chain(
-                of_owner
+                optional
                     .into_iter()
-                    .filter_map(|(key, uri)| Some((key, uri.clone()?))),
+                    .filter_map(|(key, uri)| Some((key, uri?.clone()))),
             )
             .map(|(key, text)| (key.to_owned(), ByteString(text.into_bytes())));
         secret.data.get_or_insert_default().extend(entries);

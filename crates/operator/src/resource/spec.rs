@@ -54,6 +54,10 @@ pub struct DatabaseSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "values::quota")]
     pub local_disk: Option<Quota>,
+    /// The times in UTC at which it is restarted for new parameters and images, such as `03:00-04:00` or `sat,sun 23:00-01:00`, or `none`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 100))]
+    pub maintenance_window: Option<String>,
     /// Any text. Each new value replaces the secrets that the database's superuser can read on its computes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 100))]
@@ -247,6 +251,7 @@ impl DatabaseSpec {
             expires_after_ms: None,
             allows_direct_clients: self.direct_clients,
             local_disk_bytes: self.local_disk.as_ref().map(Quota::bytes).transpose()?,
+            maintenance_window: self.maintenance_window.clone(),
         })
     }
 
@@ -254,6 +259,7 @@ impl DatabaseSpec {
         replace(&mut self.protected, change.is_protected);
         replace(&mut self.direct_clients, change.allows_direct_clients);
         replace(&mut self.local_disk, change.local_disk_bytes.map(Quota::from));
+        replace(&mut self.maintenance_window, change.maintenance_window.clone());
         self
     }
 

@@ -1,6 +1,7 @@
 // An administrator's way through the console. Run it with `cargo xtask test console`.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -147,6 +148,71 @@ await step("the owner gets a password, the secrets are rotated, and the local di
   await button("Owner").click();
   assert.equal(psql(await copyUri(), "SELECT current_user"), "owner");
   await button("Superuser").click();
+});
+
+const staging = await copyUri();
+
+await step("a missing index is found, and its statement stays text", async () => {
+  psql(
+    staging,
+    "CREATE TABLE orders AS SELECT n AS id, md5(n::text) AS code FROM generate_series(1, 200000) n",
+  );
+  psql(staging, `SELECT id AS "<img src=x>" FROM orders WHERE code = md5('7');`.repeat(100));
+  await follow("Insight");
+  const row = card("Heaviest statements").getByRole("row").filter({ hasText: "<img src=x>" });
+  await see("FROM orders WHERE code =", row);
+  await see("an index may be missing", row);
+  assert.equal(await card("Heaviest statements").locator("img").count(), 0);
+});
+
+await step("a blocking session is found and ended", async () => {
+  const session = (statements) => {
+    const child = spawn(process.env.PG_QUORUM_TEST_PSQL, ["-XAtqw", "-vON_ERROR_STOP=1", staging]);
+    child.stdin.write(statements);
+    return child;
+  };
+  const blocker = session("BEGIN; UPDATE orders SET code = 'held' WHERE id = 1 RETURNING id;\n");
+  await once(blocker.stdout, "data");
+  const victim = session("UPDATE orders SET code = 'free' WHERE id = 1;\n\\q\n");
+  const ended = once(victim, "exit");
+  await see("Lock:transactionid", card("Load by wait event"));
+  const row = card("Busy sessions").getByRole("row").filter({ hasText: "Blocks 1 other" });
+  await see("SET code = 'held'", row);
+  await see("idle in transaction", row);
+  await checkLayout("insight");
+  await row.getByRole("button").click();
+  await confirm("End");
+  assert.deepEqual(await ended, [0, null]);
+  blocker.stdin.end();
+  assert.equal(psql(staging, "SELECT code FROM orders WHERE id = 1; DROP TABLE orders"), "free");
+});
+
+await step("a restart waits for the maintenance window, and shows among the events", async () => {
+  await follow("Settings");
+  const day = new Date(Date.now() + 3 * 86_400_000).toLocaleDateString("en", { weekday: "short" });
+  await fill("Window in UTC", `${day} 03:00-04:00`);
+  await button("Save window").click();
+  await see("Saved.", card("Maintenance"));
+  await fill("Parameter", "max_files_per_process");
+  await fill("Value", "900");
+  await button("Set parameter").click();
+  await see("After a restart: 900", card("PostgreSQL parameters"));
+  await see("in the maintenance window");
+  await button("Restart").click();
+  await confirm("Restart");
+  await follow("Events");
+  await see("because a restart was requested", card("Events"));
+  await checkLayout("events");
+  await follow("Overview");
+  await button("Pooled").click();
+  const pooled = await copyUri();
+  assert.match(pooled, /staging~pool:/);
+  assert.equal(psql(pooled, "SHOW max_files_per_process"), "900");
+  await button("Session").click();
+  await follow("Settings");
+  await fill("Window in UTC", "");
+  await button("Save window").click();
+  await see("Saved.", card("Maintenance"));
 });
 
 await step("a database gets a quota, and shares only if it accepts the lack of an archive", async () => {

@@ -32,6 +32,7 @@ pub fn router() -> OpenApiRouter<Service> {
         .routes(routes!(branch))
         .routes(routes!(start))
         .routes(routes!(stop))
+        .routes(routes!(restart))
         .routes(routes!(failover))
         .routes(routes!(reset_password))
         .routes(routes!(reset_owner_password))
@@ -124,7 +125,7 @@ async fn change(
     Ok(Json(service.details(changes.change(&name, body).await?)))
 }
 
-/// Change a database's protection, expiry, direct clients or budget for the local disk.
+/// Change a database's protection, expiry, maintenance window, direct clients or budget for the local disk.
 #[utoipa::path(patch, path = "/v1/databases/{name}/lifecycle", params(Name),
     request_body(content = Option<LifecycleChange>, example = json!({"is_protected": true})),
     security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
@@ -178,6 +179,13 @@ async fn start(
     security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
 async fn stop(State(service): State<Service>, changes: Changer, Name(name): Name) -> Answer<DatabaseDetails> {
     Ok(Json(service.details(changes.stop(&name).await?)))
+}
+
+/// Give a database's computes their new parameters, release or image now, by a failover if that is possible.
+#[utoipa::path(post, path = "/v1/databases/{name}/restart", params(Name),
+    security(("admin" = ["operate"])), responses((status = OK, body = Database), Failure))]
+async fn restart(State(service): State<Service>, Name(name): Name) -> Answer<DatabaseDetails> {
+    Ok(Json(service.details(service.restart(&name).await?)))
 }
 
 /// Make another compute the writer.

@@ -1,6 +1,6 @@
 //! The routes for gateways. The comments on the handlers are their descriptions in OpenAPI.
 
-use api::{Problem, RegionRoutes, Routes, Woken};
+use api::{PoolOrders, PoolReport, Problem, RegionRoutes, Routes, Woken};
 use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
@@ -11,6 +11,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use uuid::Uuid;
 
+use super::extract::Object;
 use super::failure::{Answer, Failure};
 use crate::service::Service;
 
@@ -18,6 +19,7 @@ pub fn router() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(list_routes))
         .routes(routes!(wake))
+        .routes(routes!(report_pools))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -45,10 +47,33 @@ async fn list_routes(State(service): State<Service>, uri: Uri) -> Answer<RegionR
     }))
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct WakeQuery {
+    /// The IP address of a waiting client, for the database's events.
+    client: Option<String>,
+}
+
 /// Wake a database, and wait for its writer.
-#[utoipa::path(post, path = "/v1/gateway/wake/{volume}", params(("volume" = Uuid, Path)),
+#[utoipa::path(post, path = "/v1/gateway/wake/{volume}", params(("volume" = Uuid, Path), WakeQuery),
     security(("gateway" = [])), responses((status = OK, body = Woken), Failure))]
-async fn wake(State(service): State<Service>, volume: Result<Path<Uuid>, PathRejection>) -> Answer<Woken> {
+async fn wake(
+    State(service): State<Service>,
+    volume: Result<Path<Uuid>, PathRejection>,
+    uri: Uri,
+) -> Answer<Woken> {
     let Path(volume) = volume.map_err(|_| Problem::invalid("invalid volume: expected a UUID"))?;
-    Ok(Json(service.wake(volume).await?))
+    let query = Query::<WakeQuery>::try_from_uri(&uri).ok();
+    let client = query.and_then(|Query(query)| query.client?.parse().ok());
+    Ok(Json(service.wake_for(volume, client).await?))
+}
+
+/// Report a gateway's pools, and wait up to 20 seconds for an order to pause or resume some.
+#[utoipa::path(post, path = "/v1/gateway/pools", request_body = PoolReport,
+    security(("gateway" = [])), responses((status = OK, body = PoolOrders), Failure))]
+async fn report_pools(
+    State(service): State<Service>,
+    Object(report): Object<PoolReport>,
+) -> Json<PoolOrders> {
+    Json(service.pool_orders(report).await)
 }

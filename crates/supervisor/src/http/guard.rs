@@ -80,7 +80,9 @@ impl Guard {
             for (method, operation) in operations.as_object().context("no operations")? {
                 let role = &operation["security"][0]["admin"][0];
                 let interest = match (method.as_str(), operation["operationId"].as_str()) {
-                    (_, Some("logs" | "upload_dump" | "download_dump")) => Interest::OncePerMinute,
+                    (_, Some("insight" | "logs" | "parameters" | "upload_dump" | "download_dump")) => {
+                        Interest::OncePerMinute
+                    }
                     (_, Some("access")) => Interest::Always,
                     ("get", _) | (_, Some("plan")) => Interest::OnlyRefusals,
                     _ => Interest::Always,

@@ -14,6 +14,8 @@ mod extract;
 mod failure;
 mod gateways;
 mod guard;
+mod insight;
+pub(crate) mod metrics;
 mod operations;
 mod router;
 mod tokens;

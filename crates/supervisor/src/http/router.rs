@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use api::{Lifecycle, Problem};
+use api::{Lifecycle, PooledUris, Problem};
 use axum::body::Bytes;
 use axum::extract::DefaultBodyLimit;
 use axum::http::StatusCode;
@@ -22,7 +22,7 @@ use super::extract::MAX_BODY_BYTES;
 use super::failure::Failure;
 use super::guard::{self, Guard};
 use super::tokens::Tokens;
-use super::{Changes, access, console, databases, gateways, operations};
+use super::{Changes, access, console, databases, gateways, insight, operations};
 use crate::service::Service;
 
 /// The headers of every response. The console runs only its own script, which cannot turn a string into markup.
@@ -42,7 +42,7 @@ const HEADERS: [(&str, &str); 6] = [
 #[derive(OpenApi)]
 #[openapi(
     info(title = "pg_quorum", description = "Creates, shows and changes the databases of a supervisor."),
-    components(schemas(Problem, Lifecycle)),
+    components(schemas(Problem, Lifecycle, PooledUris)),
     security(("admin" = []))
 )]
 struct Description;
@@ -55,6 +55,7 @@ pub fn router(
 ) -> Result<Router> {
     let (admin, admin_paths) = databases::router()
         .merge(operations::router())
+        .merge(insight::router())
         .merge(access::router())
         .split_for_parts();
     let (gateway, gateway_paths) = gateways::router().split_for_parts();
@@ -128,6 +129,8 @@ fn describe_details(description: &mut openapi::OpenApi) {
                 ));
             access.properties.insert(name.to_owned(), uri.into());
         }
+        let pooled = Ref::from_schema_name("PooledUris");
+        access.properties.insert("pooled".to_owned(), pooled.into());
     }
     if let Some(RefOr::T(Schema::Object(routes))) = schemas.get_mut("Routes") {
         let flag = ObjectBuilder::new().schema_type(Type::Boolean).description(Some(

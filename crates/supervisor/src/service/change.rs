@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use agent::jobs::messages::Job;
 use agent::messages::{Alteration, Phase};
-use api::{Access, Change, DatabaseName, Failover, Problem};
+use api::{Access, Change, DatabaseName, EventKind, Failover, Problem};
 use quorum::succession::{ServerReport, ServerState};
 
 use super::Service;
 use super::database::{Database, OPERATION_TIMEOUT, Status, compute_name};
+use super::restart::describe;
 use crate::record::{Record, Stage};
 use crate::volumes::WantedShares;
 
@@ -79,7 +80,16 @@ impl Service {
                 service.installed(Some(record.postgres.into()))?;
                 service.refuse_foreign_writer(&record).await?;
             }
-            let (has_parameters, mut restarts) = (!parameters.is_empty(), false);
+            let (has_parameters, mut restart_cause) = (!parameters.is_empty(), None);
+            let files = [
+                hba.as_ref().map(|_| "pg_hba.conf"),
+                ident.as_ref().map(|_| "pg_ident.conf"),
+            ];
+            let others = files
+                .into_iter()
+                .chain([(policy != record.policy).then_some("the policy")]);
+            let changed =
+                Vec::from_iter(parameters.keys().map(String::as_str).chain(others.flatten())).join(", ");
             if has_parameters || hba.is_some() || ident.is_some() {
                 require_running(&record)?;
                 service.require_primary(&record)?;
@@ -96,23 +106,34 @@ impl Service {
                     .await?;
                 // A correction may equal the value to which the server has fallen back.
                 let has_fallen_back = has_parameters && database.status.borrow().fallback().is_some();
-                restarts = (!pending.is_empty() || has_fallen_back) && !defer_restart && policy.is_managed;
+                let is_deferred = defer_restart || service.is_in_window(&database) == Some(false);
+                restart_cause = match pending.is_empty() {
+                    _ if is_deferred || !policy.is_managed => None,
+                    true => has_fallen_back.then(|| "parameters have been corrected".to_owned()),
+                    false => Some(describe(&pending)),
+                };
             }
             let (is_managed, volumes) = (policy.is_managed, &service.parts.volumes);
             let apply = |newest: &mut Record| {
                 newest.policy = newest.policy.clone().with(policy_change).unwrap_or(policy)
             };
             service.update(&database, apply).await?;
+            if !changed.is_empty() {
+                database
+                    .events
+                    .lock()
+                    .add(EventKind::Change, format!("changed {changed}"));
+            }
             service.await_gateways(&database.record()).await;
             if let Some(quota_bytes) = quota_bytes {
                 volumes.set_quota(record.volume, quota_bytes).await?;
             }
-            if restarts {
-                database.planner.lock().restart();
-                let _writer = database.await_writer().await?;
-                if let Some(fallback) = database.status.borrow().fallback() {
-                    return Err(Problem::conflict(format!("the change is saved, but {fallback}")));
-                }
+            if let Some(cause) = restart_cause {
+                let outcome = service.renew_computes(&database, &cause).await;
+                outcome.map_err(|problem| Problem {
+                    message: format!("the change is saved, but {problem}"),
+                    ..problem
+                })?;
             } else if !is_managed {
                 database.await_stop().await?;
             }
@@ -155,6 +176,18 @@ impl Service {
         .await
     }
 
+    /// A sleeping database gets everything at its next wake.
+    pub(crate) async fn restart(&self, name: &DatabaseName) -> Result<api::Database, Problem> {
+        self.operate(name, |service, database| async move {
+            require_running(&database.record())?;
+            if !database.status.borrow().is_awake {
+                return Ok(());
+            }
+            service.renew_computes(&database, "a restart was requested").await
+        })
+        .await
+    }
+
     pub async fn failover(&self, name: &DatabaseName, request: Failover) -> Result<api::Database, Problem> {
         self.operate(name, |service, database| async move {
             let (volumes, to) = (&service.parts.volumes, request.to.as_deref());
@@ -170,6 +203,7 @@ impl Service {
                 return Ok(());
             }
             let successor = successor(&servers, to).ok_or_else(|| no_successor(&servers, None))?;
+            let _pause = service.pools.pause(&database.record().name).await;
             volumes.failover(database.volume, successor.compute).await
         })
         .await
@@ -214,7 +248,13 @@ impl Service {
                 database.status.borrow().replica_problem.clone(),
             )
         })?;
+        let pause = self.pools.pause(&record.name).await;
+        database
+            .events
+            .lock()
+            .expect(EventKind::Failover, "a failover was requested");
         self.parts.volumes.failover(database.volume, successor).await?;
+        drop(pause);
         let find =
             |status: &Status| (status.computes[&status.writer?].compute == Some(successor)).then_some(());
         database
@@ -233,6 +273,10 @@ impl Service {
             service
                 .set_password(&database, record.password_generation + 1)
                 .await?;
+            database
+                .events
+                .lock()
+                .add(EventKind::Change, "changed the password".to_owned());
             // The agent of an earlier release does not know this job.
             if let Err(problem) = service.poll_job(&database, Job::RestoreRights, |_| false).await {
                 tracing::warn!(database = %name, %problem, "cannot make the URI's role a superuser");

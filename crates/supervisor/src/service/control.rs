@@ -5,14 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use agent::messages::{Phase, Report, Setup, Spec, StartAs};
-use api::Problem;
+use agent::messages::{Order, Phase, Report, Setup, Spec, StartAs};
+use api::{EventKind, Problem};
 use client::lease_clock;
 use tokio::time::{sleep, timeout};
 use types::ComputeId;
 
 use super::Parts;
 use super::database::{Database, Status, compute_name};
+use super::insight::keep_observing;
+use super::meter::now_ms;
+use super::pools::{Pause, Pools};
 use crate::decide::{Command, Lease, Situation, Slot};
 use crate::record::{Record, Stage};
 
@@ -25,11 +28,16 @@ const URGENT_DIVISOR: u32 = 50;
 const SERVERS_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between the first starts of two databases.
 const RESUMPTION_INTERVAL: Duration = Duration::from_millis(500);
+/// How long to keep the pools paused for a promotion that does not begin.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(15);
 const HELD_ELSEWHERE: &str = "a server that this supervisor does not run holds the volume. Stop it, or set --managed false. \
     If it is a compute, a second supervisor runs, or this one's data directory is not mounted";
 
 struct Control<'a> {
     parts: &'a Parts,
+    pools: Pools,
+    /// The pause for a planned stop, with the compute that clients had before it.
+    pause: Option<(Pause, Option<Slot>)>,
     database: &'a Database,
     machine_cores: f64,
     /// The description that each compute has received last.
@@ -44,9 +52,11 @@ struct Control<'a> {
 }
 
 /// Runs until the database is retired.
-pub(super) async fn run(parts: Arc<Parts>, database: Arc<Database>) {
+pub(super) async fn run(parts: Arc<Parts>, pools: Pools, database: Arc<Database>) {
     let control = Control {
         parts: &parts,
+        pools,
+        pause: None,
         database: &database,
         machine_cores: std::thread::available_parallelism().map_or(1, usize::from) as f64,
         setups: BTreeMap::new(),
@@ -59,7 +69,11 @@ pub(super) async fn run(parts: Arc<Parts>, database: Arc<Database>) {
         () = control.run() => {}
         () = follow_servers(&parts, &database) => {}
         () = follow_role(&parts, &database) => {}
-        () = database.retired.notified() => database.meter.lock().remove(),
+        () = keep_observing(&parts, &database) => {}
+        () = database.retired.notified() => {
+            database.meter.lock().remove();
+            database.events.lock().remove();
+        }
     }
 }
 
@@ -125,6 +139,7 @@ impl Control<'_> {
         let mut computes = self.parts.driver.reports(database.volume).await;
         let is_follower = self.parts.volumes.source(database.volume).is_some();
         self.mark_pending_restarts(&mut computes, is_follower);
+        self.mark_outdated(&mut computes);
         // In this order, because a creation ends its demand after it has changed the record.
         let is_wanted = database.writer_demand.exists() || self.parts.volumes.is_working(database.volume);
         let record = database.record();
@@ -144,6 +159,13 @@ impl Control<'_> {
             machine_cores: self.machine_cores,
         };
         let (commands, mut status) = self.decide(&situation, round);
+        for command in &commands {
+            if let Command::Remove(slot) = command
+                && let Some(problem) = &computes[slot].problem
+            {
+                database.events.lock().note_end(&record, *slot, problem);
+            }
+        }
         let urgent_since = self.urgent_since.take().unwrap_or_else(Instant::now);
         let mut pause = match status.is_awake {
             false if computes.is_empty() => Duration::MAX,
@@ -157,8 +179,11 @@ impl Control<'_> {
             .meter
             .lock()
             .record(situation.now, &status, &database.listed_servers());
+        database.events.lock().follow(&record, &status, is_wanted);
         status.is_configured = self.configure(&record, &computes).await;
+        let ready = status.ready;
         database.status.send_replace(status);
+        self.pause_pools(&record, &commands, &computes, ready).await;
         for command in commands {
             if matches!(command, Command::Start(_, StartAs::Writer))
                 && record.stage != Stage::Creating
@@ -168,6 +193,11 @@ impl Control<'_> {
             }
             let outcome = self.execute(&record, command).await;
             match (command, &outcome) {
+                (Command::Order(_, Order::Promote), Err(_)) => self.pause = None,
+                (Command::Order(_, Order::Promote), Ok(())) if database.outdated.lock().is_empty() => {
+                    let cause = "the former one's image or template is outdated";
+                    database.events.lock().expect(EventKind::Failover, cause);
+                }
                 (Command::Start(slot, _), Err(problem)) => {
                     database
                         .planner
@@ -176,6 +206,7 @@ impl Control<'_> {
                 }
                 (Command::Remove(slot), Ok(())) => {
                     pause = Duration::ZERO;
+                    database.outdated.lock().remove(&slot);
                     if let Some(problem) = &computes[&slot].problem {
                         tracing::warn!(compute = %compute_name(&record, slot), ?problem, "ended");
                     }
@@ -185,6 +216,29 @@ impl Control<'_> {
             self.log(&record, command, outcome);
         }
         pause
+    }
+
+    /// Keeps the pools paused from before a promotion or a stop of all computes until the servers of that time admit no client.
+    async fn pause_pools(
+        &mut self,
+        record: &Record,
+        commands: &[Command],
+        computes: &BTreeMap<Slot, Report>,
+        ready: Option<Slot>,
+    ) {
+        self.pause.take_if(|(pause, before)| {
+            let is_over = ready != *before || pause.elapsed() >= PROMOTION_TIMEOUT;
+            computes.is_empty() || (ready.is_some() && is_over)
+        });
+        let ends_sessions = |command: &Command| match command {
+            Command::Order(_, Order::Promote) => true,
+            Command::Order(_, Order::Stop) => ready.is_none() && record.stage == Stage::Ready,
+            _ => false,
+        };
+        let is_repeated = ready.is_none() && self.pause.as_ref().is_some_and(|(_, before)| before.is_none());
+        if commands.iter().any(ends_sessions) && !is_repeated {
+            self.pause = Some((self.pools.pause(&record.name).await, ready));
+        }
     }
 
     /// A follower gets its parameters from its source, and no command restarts its replicas for them. So those that run when a
@@ -206,6 +260,22 @@ impl Control<'_> {
         }
     }
 
+    /// Outside a maintenance window, only a command replaces computes.
+    fn mark_outdated(&self, computes: &mut BTreeMap<Slot, Report>) {
+        let (is_deferred, ordered) = (self.defers_replacement(), self.database.outdated.lock());
+        for (slot, report) in computes {
+            report.is_outdated = ordered.contains(slot) || (report.is_outdated && !is_deferred);
+        }
+    }
+
+    fn defers_replacement(&self) -> bool {
+        self.parts
+            .volumes
+            .lifecycle(self.database.volume)
+            .is_in_window(now_ms())
+            == Some(false)
+    }
+
     fn decide(&self, situation: &Situation<'_>, round: u64) -> (Vec<Command>, Status) {
         let mut planner = self.database.planner.lock();
         let commands = planner.decide(situation);
@@ -225,6 +295,7 @@ impl Control<'_> {
         };
         let status = Status {
             round,
+            may_run: situation.may_run,
             is_awake: planner.is_awake(),
             computes: situation.computes.clone(),
             writer,
@@ -283,7 +354,12 @@ impl Control<'_> {
                 .map_err(Problem::unavailable)?,
         };
         let isolation = self.parts.isolation(&lifecycle);
-        Ok(Setup { spec, isolation })
+        let defers_replacement = lifecycle.is_in_window(now_ms()) == Some(false);
+        Ok(Setup {
+            spec,
+            isolation,
+            defers_replacement,
+        })
     }
 
     /// Passes on changes of policy, priority and credentials. Returns false after a failure, and the next round tries again.

@@ -1,9 +1,9 @@
 //! The state that a database's task shares with the operations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use agent::messages::Report;
 use api::Problem;
@@ -13,6 +13,8 @@ use tokio::sync::{Notify, watch};
 use types::VolumeId;
 
 use super::Parts;
+use super::events::Events;
+use super::history::History;
 use super::meter::Meter;
 use crate::decide::{Planner, Slot};
 use crate::record::Record;
@@ -26,6 +28,7 @@ const MAX_FAILED_STARTS: u32 = 3;
 #[derive(Clone, Default)]
 pub(super) struct Status {
     pub round: u64,
+    pub may_run: bool,
     pub is_awake: bool,
     pub computes: BTreeMap<Slot, Report>,
     pub writer: Option<Slot>,
@@ -60,6 +63,13 @@ pub(super) struct Database {
     record: Mutex<Record>,
     pub planner: Mutex<Planner>,
     pub meter: Mutex<Meter>,
+    pub events: Mutex<Events>,
+    pub history: Mutex<History>,
+    /// The computes that are to be replaced now. Each is removed when it has ended.
+    pub outdated: Mutex<BTreeSet<Slot>>,
+    /// What the last maintenance was for, until no restart is pending.
+    pub patched: Mutex<Option<(BTreeSet<String>, Instant)>>,
+    pub restart_failure: Mutex<Option<String>>,
     /// The nodes' last answer while the database is awake.
     pub servers: Mutex<Option<Result<Vec<ServerReport>, Problem>>>,
     pub status: watch::Sender<Status>,
@@ -105,6 +115,7 @@ impl Database {
             .awake
             .as_ref()
             .is_some_and(|awake| !awake.contains(&record.volume));
+        let events = Events::load(path.with_extension("events"));
         let meter = Meter::load(path, is_asleep);
         Database {
             volume: record.volume,
@@ -115,6 +126,11 @@ impl Database {
                 ..Status::default()
             }),
             meter: Mutex::new(meter),
+            events: Mutex::new(events),
+            history: Mutex::default(),
+            outdated: Mutex::default(),
+            patched: Mutex::default(),
+            restart_failure: Mutex::default(),
             servers: Mutex::default(),
             rounds: AtomicU64::default(),
             writer_demand: Demand::default(),

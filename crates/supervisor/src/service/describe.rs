@@ -112,16 +112,20 @@ impl Service {
 
     pub fn access_of(&self, record: &Record) -> Access {
         let keys = &self.parts.keys;
-        let password = (record.password_generation > 0)
-            .then(|| keys.password(record.password_volume(), record.password_generation));
         Access {
             name: record.name.clone(),
             volume: record.volume.0,
-            uri: self.uri(record, "", password.as_deref()),
-            reader_uri: self.uri(record, READER_SUFFIX, password.as_deref()),
+            uri: self.secret_uri(record, ""),
+            reader_uri: self.secret_uri(record, READER_SUFFIX),
             gateway_key: (!record.policy.is_managed)
                 .then(|| keys.gateway_key_of(record.volume, self.parts.generations(record.volume).secrets)),
         }
+    }
+
+    pub(super) fn secret_uri(&self, record: &Record, suffix: &str) -> String {
+        let (keys, generation) = (&self.parts.keys, record.password_generation);
+        let password = (generation > 0).then(|| keys.password(record.password_volume(), generation));
+        self.uri(record, suffix, password.as_deref())
     }
 
     fn uri(&self, record: &Record, suffix: &str, password: Option<&str>) -> String {
@@ -129,7 +133,7 @@ impl Service {
         self.parts.gateway.uri(record, has_app_role, suffix, password)
     }
 
-    fn describe(&self, database: &Database) -> api::Database {
+    pub(super) fn describe(&self, database: &Database) -> api::Database {
         let record = database.record();
         let status = database.status.borrow().clone();
         let reports = || status.computes.values();
@@ -140,7 +144,12 @@ impl Service {
                 .iter()
                 .map(|problem| format!("a replica has failed: {problem}")),
         );
-        warnings.extend(status.fallback());
+        let restart_failure = database.restart_failure.lock().clone();
+        warnings.extend(
+            status
+                .fallback()
+                .or(restart_failure.filter(|_| !status.pending_restart().is_empty())),
+        );
         warnings.extend(self.outdated_gateways(&record));
         if record.policy.is_managed {
             warnings.extend(self.parts.driver.warnings());

@@ -1,10 +1,11 @@
 //! The requests of gateways.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use agent::messages::Report;
-use api::{Problem, Routes, Woken};
+use api::{EventKind, PoolOrders, PoolReport, Problem, Routes, Woken};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use types::VolumeId;
@@ -86,16 +87,29 @@ impl Service {
         let _ = timeout(CONFIRMATION_TIMEOUT, confirmed).await;
     }
 
+    pub(crate) async fn pool_orders(&self, report: PoolReport) -> PoolOrders {
+        self.pools.exchange(report).await
+    }
+
     pub(crate) fn knows_other_regions(&self) -> bool {
         self.parts.volumes.knows_other_regions()
     }
 
     pub async fn wake(&self, volume: Uuid) -> Result<Woken, Problem> {
+        self.wake_for(volume, None).await
+    }
+
+    pub(crate) async fn wake_for(&self, volume: Uuid, client: Option<IpAddr>) -> Result<Woken, Problem> {
         self.load().await?;
         let database = self.of_volume(VolumeId(volume));
         let database =
             database.ok_or_else(|| Problem::not_found(format!("volume {volume} is not a database")))?;
         require_running(&database.record())?;
+        let cause = client.map_or_else(
+            || "a client has connected".to_owned(),
+            |it| format!("a client at {it} has connected"),
+        );
+        database.events.lock().expect(EventKind::Wake, cause);
         let (_demand, failures) = (database.writer_demand.add(), database.status.borrow().failures);
         let address = |report: &Report| {
             Some(Woken {

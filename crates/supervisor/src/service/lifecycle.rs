@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use agent::messages::{DirectClients, DiskBudget};
-use api::{DatabaseDetails, DatabaseName, LifecycleChange, Problem};
+use api::{DatabaseDetails, DatabaseName, EventKind, LifecycleChange, MaintenanceWindow, Problem};
 use types::VolumeId;
 
 use super::Service;
@@ -46,6 +46,7 @@ impl Service {
             is_placeholder: lifecycle.is_placeholder,
             expires_at_ms: lifecycle.expires_at_ms,
             former_state: lifecycle.former_state,
+            maintenance_window: lifecycle.maintenance_window,
         }
     }
 
@@ -71,6 +72,11 @@ impl Service {
         change: LifecycleChange,
     ) -> Result<api::Database, Problem> {
         check_period(change.expires_after_ms)?;
+        let window = change
+            .maintenance_window
+            .as_deref()
+            .map(MaintenanceWindow::normalize)
+            .transpose()?;
         if check_quota(change.local_disk_bytes).is_err() {
             return Err(Problem::invalid(
                 "invalid local disk: expected at least 1 MB, or 0 for no limit",
@@ -103,8 +109,17 @@ impl Service {
                 (lifecycle.is_protected, lifecycle.expires_at_ms) = (is_protected, expires_at_ms);
                 lifecycle.allows_direct_clients = change.allows_direct_clients.or(lifecycle.allows_direct_clients);
                 lifecycle.local_disk_bytes = change.local_disk_bytes.or(lifecycle.local_disk_bytes);
+                lifecycle.maintenance_window = window.unwrap_or(lifecycle.maintenance_window.take());
             };
             service.update_all(&database, apply).await?;
+            let changed = [
+                ("the protection", change.is_protected.is_some_and(|it| it != present.is_protected)),
+                ("the expiry", expires_at_ms != present.expires_at_ms),
+                ("the maintenance window", service.parts.volumes.lifecycle(database.volume).maintenance_window != present.maintenance_window),
+            ];
+            for (what, _) in changed.into_iter().filter(|(_, has_changed)| *has_changed) {
+                database.events.lock().add(EventKind::Change, format!("changed {what}"));
+            }
             // After this round, the computes have the new restrictions.
             database.wait(OPERATION_TIMEOUT, |_| Some(())).await;
             service.show(&name).await

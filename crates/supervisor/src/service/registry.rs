@@ -11,6 +11,7 @@ use types::VolumeId;
 
 use super::database::Database;
 use super::gateways::Gateways;
+use super::pools::Pools;
 use super::runs::Runs;
 use super::turns::{Turn, Turns};
 use super::{Endpoint, control};
@@ -60,6 +61,7 @@ pub struct Service {
     pub(super) adoptions: Arc<Turn>,
     pub(super) runs: Arc<Runs>,
     pub(super) gateways: Gateways,
+    pub(super) pools: Pools,
     turns: Turns,
 }
 
@@ -72,6 +74,7 @@ impl Service {
             adoptions: Arc::default(),
             runs: Arc::default(),
             gateways: Gateways::default(),
+            pools: Pools::default(),
             turns: Turns::default(),
         };
         service.follow_volumes();
@@ -122,7 +125,11 @@ impl Service {
     pub(super) fn insert(&self, record: Record) -> Arc<Database> {
         let name = record.name.clone();
         let database = Arc::new(Database::new(record, &self.parts));
-        tokio::spawn(control::run(Arc::clone(&self.parts), Arc::clone(&database)));
+        tokio::spawn(control::run(
+            Arc::clone(&self.parts),
+            self.pools.clone(),
+            Arc::clone(&database),
+        ));
         self.registry
             .send_modify(|registry| registry.put(name, Arc::clone(&database)));
         database
@@ -197,6 +204,7 @@ impl Service {
         self.follow_volumes();
         self.resume_operations();
         self.delete_expired();
+        self.begin_maintenance();
         self.registry
             .send_if_modified(|registry| !std::mem::replace(&mut registry.is_loaded, true));
         Ok(())

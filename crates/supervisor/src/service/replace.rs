@@ -253,6 +253,8 @@ impl Service {
         if let Some(present) = present.filter(|_| is_first_time) {
             let usage = present.meter.lock().usage();
             database.meter.lock().continue_from(usage);
+            let events = present.events.lock().all.clone();
+            database.events.lock().continue_from(events);
         }
         self.publish(&database, new.clone());
         // Jobs must run without a client. A writer that fails now shows as the database's problem.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use agent::jobs::messages::JobState;
-use api::{Awaited, DatabaseName, Operation, OperationState, Problem, ProblemKind};
+use api::{Awaited, DatabaseName, EventKind, Operation, OperationState, Problem, ProblemKind};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -293,10 +293,21 @@ impl Service {
             database,
             action,
             state,
+            problem,
             ..
         }) = self.parts.volumes.operation(id)
         {
             tracing::info!(%database, ?state, "the {} has ended", action.noun());
+            let end = match (state, problem) {
+                (OperationState::Succeeded, _) => "succeeded".to_owned(),
+                (_, Some(problem)) => format!("failed: {problem}"),
+                (_, None) => "been canceled".to_owned(),
+            };
+            if let Some(database) = self.get(&database).or_else(|| self.of_volume(volume)) {
+                let mut events = database.events.lock();
+                events.add(EventKind::Operation, format!("the {} has {end}", action.noun()));
+                events.save();
+            }
         }
         self.runs.end(&run, id);
     }

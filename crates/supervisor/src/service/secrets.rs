@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use agent::jobs::messages::Job;
 use agent::messages::{Credentials, OWNER};
-use api::{Access, AccessDetails, DatabaseName, Password, Problem, READER_SUFFIX};
+use api::{
+    Access, AccessDetails, DatabaseName, EventKind, POOL_SUFFIX, Password, PooledUris, Problem, READER_SUFFIX,
+};
 use types::VolumeId;
 
 use super::change::{require_complete, require_running};
@@ -51,7 +53,7 @@ impl Service {
             .of_volume(volume)
             .filter(|_| generation > 0)
             .map(|it| it.record());
-        let uri = |suffix| {
+        let uri = |suffix: &str| {
             let record = record.as_ref()?;
             let password = self
                 .parts
@@ -65,7 +67,18 @@ impl Service {
                 Some(&password),
             ))
         };
+        let pooled_reader = format!("{READER_SUFFIX}{POOL_SUFFIX}");
+        let pooled = self
+            .of_volume(volume)
+            .map(|it| it.record())
+            .map(|record| PooledUris {
+                uri: self.secret_uri(&record, POOL_SUFFIX),
+                reader_uri: self.secret_uri(&record, &pooled_reader),
+                owner_uri: uri(POOL_SUFFIX),
+                owner_reader_uri: uri(&pooled_reader),
+            });
         AccessDetails {
+            pooled,
             owner_uri: uri(""),
             owner_reader_uri: uri(READER_SUFFIX),
             access,
@@ -97,6 +110,10 @@ impl Service {
             service
                 .update_all(&database, |_, it| it.generations.owner = generation)
                 .await?;
+            database
+                .events
+                .lock()
+                .add(EventKind::Change, format!("changed the password of {OWNER}"));
             Ok(service.access_of(&database.record()))
         })
         .await
@@ -121,6 +138,10 @@ impl Service {
             service
                 .update_all(&database, |_, it| it.generations.secrets += 1)
                 .await?;
+            database.events.lock().add(
+                EventKind::Change,
+                "changed the secrets of its computes".to_owned(),
+            );
             service.finish_rotation(&database).await?;
             service.show(&name).await
         })

@@ -3,6 +3,7 @@
 use api::{DatabaseName, Problem};
 use client::{HeldVolume, load_record, locate_volume, rename_volume};
 use operations::{Context, settings};
+use pgdata::configuration::Configuration;
 use quorum::follow::Taker;
 use types::{ShareCount, VolumeId, VolumeName};
 
@@ -26,6 +27,11 @@ impl Volumes {
         let content = load_record(&self.config(Some(volume))?).await;
         let content = content.map_err(Problem::unavailable)?;
         Ok(EarlierRecord::parse(&content, &self.0.keys.fingerprint()))
+    }
+
+    pub(crate) async fn settings(&self, volume: VolumeId) -> Result<Configuration, Problem> {
+        let saved = settings::load(&self.config(Some(volume))?).await;
+        Ok(saved.map_err(Problem::unavailable)?.unwrap_or_default())
     }
 
     /// Gives a volume without a writer the parameters, access rules and quota of another one.

@@ -10,6 +10,7 @@ use pgrx::pg_sys;
 use rustix::net::SocketAddrAny;
 
 use super::nodes::text;
+use crate::os::elf::exported;
 use crate::pg::version;
 
 /// `SockAddr` (pqcomm.h 15.20).
@@ -27,7 +28,8 @@ struct Port {
     protocol: u32,
     local: Address,
     remote: Address,
-    remote_names: [usize; 4],
+    remote_host: *const c_char,
+    other_remote_names: [usize; 3],
     of_version: [u8; version::OWN_PORT_BYTES],
     database_name: *const c_char,
     user_name: *mut c_char,
@@ -73,6 +75,23 @@ impl Connection {
             let storage = (&raw mut remote.storage).cast::<u8>();
             storage.copy_from_nonoverlapping(address.as_ptr().cast(), remote.length as usize);
         }
+    }
+
+    /// Replaces the host in the log's lines, and lets `pg_stat_activity` show the present address.
+    pub fn set_logged_host(mut self, host: &'static CStr) {
+        // SAFETY: as above. PostgreSQL neither changes nor frees the text.
+        unsafe { self.0.as_mut().remote_host = host.as_ptr() };
+        // From 18 on, the address is published before the authentication (`InitPostgres`, postinit.c 18.6).
+        if let Ok(publish) = exported(c"pgstat_bestart_initial") {
+            // SAFETY: the function has this signature, raises no error, and only fills this process's entry again.
+            unsafe { std::mem::transmute::<usize, unsafe extern "C" fn()>(publish)() };
+        }
+    }
+
+    /// The database of the startup packet. Must be called after that packet.
+    pub fn database(&self) -> &CStr {
+        // SAFETY: a C string in `TopMemoryContext`, as for the role.
+        unsafe { CStr::from_ptr(self.0.as_ref().database_name) }
     }
 
     /// The role of the startup packet, or an empty name before that packet.
@@ -123,6 +142,26 @@ impl Connection {
                 }
             }
         }
+    }
+}
+
+/// Sends a message to the client now.
+pub fn send_message(kind: u8, body: &[u8]) {
+    /// The beginning of `PQcommMethods` (libpq.h 15.20).
+    #[repr(C)]
+    struct Methods {
+        reset: usize,
+        flush: unsafe extern "C-unwind" fn() -> c_int,
+    }
+    let methods = exported(c"PqCommMethods").expect("libpq.h declares it for extensions");
+    let mut message = pg_sys::StringInfoData::default();
+    // SAFETY: the body is copied, and the variable always points at a table. A failure to write is only logged.
+    unsafe {
+        pg_sys::pq_beginmessage(&raw mut message, kind.cast_signed());
+        pg_sys::pq_sendbytes(&raw mut message, body.as_ptr().cast(), body.len() as c_int);
+        pg_sys::pq_endmessage(&raw mut message);
+        let flush = (**(methods as *const *const Methods)).flush;
+        pg_sys::ffi::pg_guard_ffi_boundary(|| flush());
     }
 }
 

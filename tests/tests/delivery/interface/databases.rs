@@ -16,7 +16,7 @@ use super::survey::Survey;
 use super::{exits, json, openapi, reference};
 
 /// Commands and their arguments.
-pub const RUNS: [(&str, &str); 35] = [
+pub const RUNS: [(&str, &str); 40] = [
     ("database use", ""),
     ("database create", "shop"),
     ("database branch", "shop copy --time now"),
@@ -29,6 +29,11 @@ pub const RUNS: [(&str, &str); 35] = [
     ("database rotate", "shop"),
     ("database stop", "shop"),
     ("database start", "shop"),
+    ("database restart", "shop"),
+    ("database top", "shop"),
+    ("database terminate", "shop 1"),
+    ("database events", "shop"),
+    ("database parameters", "shop"),
     ("database failover", "shop"),
     ("database restore", "copy --from shop --yes"),
     ("database reset", "copy --yes"),

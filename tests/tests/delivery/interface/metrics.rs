@@ -23,6 +23,12 @@ const OPERATOR: &[(&str, &str, &[&str])] = &[
     ("database_awake_seconds", "counter", &["database"]),
     ("database_cpu_seconds", "counter", &["database"]),
     ("database_wakes", "counter", &["database"]),
+    ("database_state", "gauge", &["database", "state"]),
+    ("database_memory_bytes", "gauge", &["database"]),
+    ("database_pending_restart", "gauge", &["database"]),
+    ("database_wait_seconds", "counter", &["database", "type"]),
+    ("database_cache_misses", "counter", &["database"]),
+    ("database_events", "counter", &["database", "kind"]),
 ];
 
 /// The metrics of all scrapes so far, by name.
@@ -74,7 +80,16 @@ impl Metrics {
 
     /// Adds the metrics that the operator's source registers, with their help.
     pub fn read_operator(&mut self, build: &Build) {
-        let source = std::fs::read_to_string(build.source.join("crates/operator/src/monitoring.rs")).unwrap();
+        let read = |path| std::fs::read_to_string(build.source.join(path));
+        self.read_source("operator", &read("crates/operator/src/monitoring.rs").unwrap());
+        // Both programs have these, from 0.3.0 on.
+        if let Ok(shared) = read("crates/supervisor/src/service/metrics.rs") {
+            self.read_source("operator", &shared);
+            self.read_source("supervisor", &shared);
+        }
+    }
+
+    fn read_source(&mut self, program: &str, source: &str) {
         for statement in source
             .split(";\n")
             .filter(|text| text.contains(".register(") || text.contains(" add("))
@@ -85,7 +100,7 @@ impl Metrics {
             let known = OPERATOR.iter().find(|(known, ..)| *known == name);
             let &(_, kind, labels) = known.unwrap_or_else(|| panic!("add the metric {name} to OPERATOR"));
             let suffix = if kind == "counter" { "_total" } else { "" };
-            let name = format!("pg_quorum_operator_{name}{suffix}");
+            let name = format!("pg_quorum_{program}_{name}{suffix}");
             let metric = Metric {
                 kind: kind.to_owned(),
                 help: help.to_owned(),

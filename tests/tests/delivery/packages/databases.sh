@@ -1,6 +1,6 @@
 # A part of in_bare_system.sh: the manual's commands for databases, then a load, a branch, a sleep, a wake and a restore.
 source manual-2.sh >databases.log
-uri_from() { quorumctl --json database "$@" | grep -Po '"uri": *"\K[^"]+'; }
+uri_from() { quorumctl database "$@" 2>>uris.log; }
 ask() { psql -XAtqwc "$2" "$1"; }
 sleeps() { [[ $(quorumctl --json database show "$1") == *'"sleeping"'* ]]; }
 no_compute_runs() { ! grep -qsE '^[0-9]+ \((postgres|quorum-agent)\) [^Z]' /proc/[0-9]*/stat; }
@@ -13,11 +13,17 @@ loaded=$(ask "$shop" "$history")
 test "${loaded%|*}" = 200
 echo "created and loaded: $loaded"
 
-test "$(ask "$shop" "CREATE TEMP TABLE u (name text); COPY u FROM PROGRAM 'id -un'; TABLE u")" = postgres
+account=$(ask "$shop" "CREATE TEMP TABLE u (name text); COPY u FROM PROGRAM 'id -un'; TABLE u")
+[[ $account == quorum-????????-* ]]
 for secret in /var/lib/quorum-supervisor/{keys/admin.token,gateway.token} /var/lib/{quorumd/embedded,quorum-gateway}; do
     test -e "$secret"
-    runuser -u postgres -- test ! -r "$secret"
+    runuser -u "$account" -- test ! -r "$secret"
 done
+
+# Debian 12's PgBouncer cannot keep track of prepared statements.
+apt-get install --yes pgbouncer >pgbouncer.log 2>&1
+pgbench -n -S -c 20 -t 20 -M "$( ((major > 15)) && echo prepared || echo extended)" "$(uri_from uri shop --pooled)" >>pgbench.log 2>&1
+echo "pooled by $(pgbouncer --version | sed -n 1p)"
 
 staging=$(uri_from branch shop staging --sleep-after 1s)
 test "$(ask "$staging" "$history")" = "$loaded"

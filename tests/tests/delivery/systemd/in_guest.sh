@@ -40,6 +40,8 @@ test "$(getent passwd | grep -c 'pg_quorum volume')" = 2
 quorumctl database delete other --yes
 test "$(getent passwd | grep -c 'pg_quorum volume')" = 1
 echo 'each database has its own account'
+test "$(psql -XAtqwc 'SELECT count(*) FROM t' "$(quorumctl database uri shop --pooled)")" = 1000
+echo "PgBouncer runs in the gateway's sandbox"
 
 source script.sh
 test "$(ask 'SELECT sum(n) FROM t')" = 500500

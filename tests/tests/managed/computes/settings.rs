@@ -140,7 +140,7 @@ fn a_former_replica_knows_what_awaits_a_restart(service: &Service, uri: &str) {
             "--memory",
             "512MB:2GB",
             "max_files_per_process=500",
-            "shared_buffers=16384",
+            "shared_buffers=32768",
         ],
     );
     service.wait_until(NAME, "a pending restart", |database| {

@@ -145,7 +145,7 @@ fn the_roles_of_another_server_do_not_lock_the_supervisor_out() {
     );
     service.run(&["stop", "shop"]);
     service.run(&["start", "shop"]);
-    service.run(&["set", "shop", "work_mem=8MB"]);
+    service.run(&["set", "shop", "work_mem=9MB"]);
     let renewed: Access = service.database(&["reset-password", "shop"]);
     assert_eq!(service.psql(&renewed.uri, "SHOW is_superuser"), "on");
 }

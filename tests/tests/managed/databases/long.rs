@@ -201,6 +201,12 @@ fn a_server_that_is_run_by_hand_is_left_alone_until_it_is_handed_over() {
         message.contains("former parameters") && message.contains("shared_buffers"),
         "{message}"
     );
+    let parameters: Vec<api::Parameter> = service.database(&["parameters", "staging"]);
+    assert!(
+        parameters
+            .iter()
+            .any(|it| it.name == "shared_buffers" && it.running_value.is_some())
+    );
     service.run(&["set", "staging", "--reset", "shared_buffers"]);
     service.wait_until("staging", "no fallback", |staging| {
         !staging.warnings.concat().contains("former parameters")

@@ -22,7 +22,7 @@ fn a_database_above_its_quota_wakes_and_is_split_only_on_request() {
             .contains("another quota")
     );
     service.wait_for_state("shop", State::Sleeping);
-    service.run(&["set", "shop", "work_mem=8MB", "--sleep-after=never"]);
+    service.run(&["set", "shop", "work_mem=9MB", "--sleep-after=never"]);
     let grow = |uri: &str| service.try_psql(uri, "DROP TABLE IF EXISTS t; CREATE TABLE t AS SELECT 7");
     wait_for("the quota is enforced", TIMEOUT, || {
         grow(&shop.uri).is_err_and(|error| error.contains("exceeds its quota"))

@@ -4,6 +4,8 @@
 //! `acknowledged N` or `unknown N` for each, and connects again after an error. A failed connect ends it, because the gateway
 //! must hold it instead.
 
+mod pools;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::PathBuf;

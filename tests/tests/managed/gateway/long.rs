@@ -17,6 +17,13 @@ fn postgresqls_core_regression_tests_pass_through_the_gateway() {
         &service.create("shop", &[]).uri,
         &format!("ALTER ROLE postgres PASSWORD '{password}'"),
     );
+    // The expected plans are those of PostgreSQL's defaults.
+    service.run(&[
+        "set",
+        "shop",
+        "compute_query_id=regress",
+        "pg_quorum.policy_sizing=off",
+    ]);
     let server = Server {
         port: service.gateways[0].port,
         ..service.writer("shop")

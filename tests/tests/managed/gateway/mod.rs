@@ -9,9 +9,9 @@ mod retries;
 mod sessions;
 mod sleepers;
 mod unmanaged;
-mod wire;
+pub mod wire;
 
 #[track_caller]
-fn assert_contains(text: &str, part: &str) {
+pub fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in {text:?}");
 }

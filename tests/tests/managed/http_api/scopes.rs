@@ -14,12 +14,12 @@ use super::http::{Http, token_in};
 const ROLES: [(&str, &str); 3] = [
     (
         "view",
-        "doctor list list_archived samples show show_operation show_token storage",
+        "doctor events insight list list_archived samples show show_operation show_token storage",
     ),
     (
         "operate",
-        "access branch cancel_operation change change_lifecycle create cut_over delete download_dump end_download failover logs \
-         plan reset_owner_password reset_password rotate start start_operation stop upload_dump",
+        "access branch cancel_operation change change_lifecycle create cut_over delete download_dump end_download failover interrupt logs \
+         parameters plan reset_owner_password reset_password restart rotate start start_operation stop upload_dump",
     ),
     ("all", "adopt audit create_token list_tokens revoke_token"),
 ];
@@ -96,11 +96,12 @@ fn a_token_has_its_role_for_its_databases_and_nothing_of_the_others() {
         neighbor.send(request, &body.to_string()).problem(403);
     }
     for path in ["/v1/databases", "/v1/doctor"] {
-        let body = neighbor.get(path).body;
-        assert!(
-            body.contains("\"team-copy\"") && !body.contains(&former),
-            "{body}"
-        );
+        // The findings are kept for some seconds.
+        wait_for(path, TIMEOUT, || {
+            let body = neighbor.get(path).body;
+            assert!(!body.contains(&former), "{body}");
+            body.contains("\"team-copy\"")
+        });
     }
     let listed: Vec<Value> = serde_json::from_str(&neighbor.get("/v1/databases").body).unwrap();
     assert_eq!(listed.len(), 1);

@@ -4,11 +4,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use pg_quorum_tests::kubernetes::{ip, list, run_with_input, text};
+use pg_quorum_tests::service::connect;
+use pg_quorum_tests::sql::value;
 use pg_quorum_tests::wait_for;
 use serde_json::{Value, json};
 
 use crate::kubernetes::installation::{Installation, TIMEOUT, name_of, on_new_cluster};
 use crate::kubernetes::workload::Workload;
+use crate::patching::window;
 
 const NAME: &str = "shop";
 /// How often to run `quorumctl`.
@@ -78,14 +81,29 @@ fn a_new_policy_resizes_the_pod_in_place(cluster: &Installation, uri: &str) {
 fn the_writer_stays_until_a_replica_with_the_new_image_can_start(cluster: &Installation, uri: &str) {
     let before = pod_at(cluster, uri);
     let image = format!("{}-derived", text(&container(&before)["image"]));
+    change(cluster, json!({"maintenanceWindow": window(12)}));
+    cluster
+        .plane
+        .kubectl(&["wait", "--for=condition=Applied", "qdb/shop"]);
+    let mut pooled = connect(&cluster.secret(NAME, "pooled-uri"));
     change(
         cluster,
         json!({"image": image, "cpu": {"min": 1024, "max": 1024}}),
     );
+    wait_for_warning(cluster, "in the maintenance window");
+    assert_eq!(cluster.pods("compute").len(), 1);
+    change(cluster, json!({"maintenanceWindow": window(0)}));
     wait_for_warning(cluster, "Insufficient cpu");
     assert_eq!(pod_at(cluster, uri)["metadata"]["uid"], before["metadata"]["uid"]);
     change(cluster, json!({"cpu": null}));
     wait_for_only_pod(cluster, "the new image", |pod| container(pod)["image"] == image);
+    assert_ne!(
+        before["status"]["podIP"],
+        value(&mut pooled, "SELECT host(inet_server_addr())")
+    );
+    let events = cluster.quorumctl(&format!("events {NAME}")).to_string();
+    assert!(events.contains("image or template is outdated"), "{events}");
+    assert_eq!(cluster.quorumctl(&format!("top {NAME}"))["notes"], json!([]));
 }
 
 fn a_writer_that_is_cut_off_is_replaced_on_another_machine(cluster: &Installation, uri: &str) {

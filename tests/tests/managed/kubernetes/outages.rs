@@ -109,7 +109,7 @@ fn an_operator_that_is_killed_after_each_write_converges() {
             cluster.wait_for_pods("compute", 0);
         });
         cluster.step("wake");
-        with_kills(cluster, || wait_for_answer(&uri, "SHOW work_mem", "4MB"));
+        with_kills(cluster, || wait_for_answer(&uri, "SHOW work_mem", "8MB"));
         ledger.check(&mut connect(&uri));
     });
 }

@@ -155,7 +155,7 @@ fn the_operator_refuses(cluster: &Installation) {
     cluster.apply("shop", json!({"parameters": {"max_connections": "77"}}));
     assert_eq!(
         cluster.psql(&uri, "SHOW work_mem; SHOW max_connections"),
-        "4MB\n77"
+        "8MB\n77"
     );
     cluster.plane.apply(&resource("shop", json!({"stopped": true})));
     cluster.wait_for_pods("compute", 0);

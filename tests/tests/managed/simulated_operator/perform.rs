@@ -105,7 +105,7 @@ impl Operator<'_> {
             &format!("database set {name} pg_quorum.writable_readers=on"),
         );
         let settings = Settings {
-            work_mem_mb: 4,
+            work_mem_mb: 8,
             tracks_commits: false,
             quota_gb: None,
         };

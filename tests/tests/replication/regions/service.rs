@@ -133,7 +133,7 @@ fn both_supervisors_and_gateways_follow_a_switchover_and_the_way_back() {
         "{refusal}"
     );
     for command in [
-        &["set", "shop", "work_mem=8MB"][..],
+        &["set", "shop", "work_mem=9MB"][..],
         &["failover", "shop"],
         &["reset-password", "shop"],
     ] {

@@ -1,5 +1,6 @@
 //! Databases of a supervisor, behind a gateway. Each part has a deployment of its own.
 
+pub mod defaults;
 pub mod gateway;
 pub mod moves;
 pub mod neighbor;

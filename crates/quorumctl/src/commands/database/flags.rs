@@ -5,12 +5,13 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use api::{Change, DatabaseName, LifecycleChange, Locale, Logs, PolicyChange};
+use api::{Change, DatabaseName, LifecycleChange, Locale, Logs, MaintenanceWindow, PolicyChange};
 use archive::Timestamp;
 use clap::builder::BoolishValueParser;
 use clap::{ArgGroup, Args, Subcommand, value_parser};
 use types::ShareCount;
 
+use super::insight::Look;
 use super::lifecycle::Verb;
 use super::operations::Consent;
 use super::policy::{PolicyFlags, parse_idle_time, parse_milliseconds};
@@ -35,6 +36,8 @@ pub enum Action {
     Request(Box<Request>),
     #[command(flatten)]
     Lifecycle(Box<Verb>),
+    #[command(flatten)]
+    Look(Look),
     #[command(flatten)]
     Access(Access),
     /// Store --supervisor and --admin-token as this user's defaults, also for --nodes if given
@@ -149,6 +152,8 @@ pub enum Request {
     Stop(Named),
     /// Start a stopped database, or wake a sleeping one
     Start(Named),
+    /// Give a database's computes their new parameters, release or image now, by a failover if that is possible
+    Restart(Named),
     /// Make another compute the database's writer
     Failover {
         /// The database
@@ -185,6 +190,9 @@ pub enum Request {
         /// Print the URI of the role owner, which is no superuser
         #[arg(long)]
         owner: bool,
+        /// Print the URI that leads through PgBouncer, which shares the server's connections between transactions
+        #[arg(long)]
+        pooled: bool,
     },
 }
 
@@ -223,6 +231,9 @@ pub struct LifecycleFlags {
     /// Limit each compute's temporary files and unlogged tables [default: a quarter of its disk]
     #[arg(long, value_name = "SIZE|none")]
     local_disk: Option<QuotaFlag>,
+    /// Restart for new parameters, releases and images only at these times in UTC, such as 'sat,sun 03:00-04:00'
+    #[arg(long, value_name = "WINDOW|none", value_parser = |text: &str| MaintenanceWindow::normalize(text).map(|_| text.to_owned()))]
+    maintenance_window: Option<String>,
 }
 
 impl LifecycleFlags {
@@ -236,6 +247,7 @@ impl LifecycleFlags {
             expires_after_ms: self.expires,
             allows_direct_clients: self.direct,
             local_disk_bytes: quota_bytes(self.local_disk),
+            maintenance_window: self.maintenance_window.clone(),
         };
         Ok(Some(change).filter(|change| *change != LifecycleChange::default()))
     }

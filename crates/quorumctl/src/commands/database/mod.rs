@@ -1,6 +1,7 @@
 //! `quorumctl database`: requests to a supervisor. These commands do not contact the storage nodes.
 
 mod flags;
+mod insight;
 mod lifecycle;
 mod operations;
 mod policy;

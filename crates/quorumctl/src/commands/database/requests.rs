@@ -37,6 +37,7 @@ pub async fn run(
         Action::Use { forget } => command.supervisor.store(invocation, *forget),
         Action::Request(request) => session()?.send(request, volume).await,
         Action::Lifecycle(verb) => session()?.perform(verb).await,
+        Action::Look(command) => session()?.look(command).await,
         Action::Access(command) => session()?.manage_access(command).await,
     };
     // An error may quote a server's log.
@@ -177,6 +178,10 @@ impl Session {
                 client.call(Method::POST, &path(name, "/start")).await?,
                 text::state,
             ),
+            Request::Restart(Named { name }) => self.print(
+                client.call(Method::POST, &path(name, "/restart")).await?,
+                text::state,
+            ),
             Request::Failover { name, to } => {
                 let body = Failover { to: to.clone() };
                 let database = client.send(Method::POST, &path(name, "/failover"), &body).await?;
@@ -197,8 +202,21 @@ impl Session {
                 })
             }
             Request::Delete { name, yes } => self.delete(name, *yes).await,
-            Request::Uri { name, reader, owner } => {
-                let access = client.call(Method::GET, &path(name, "/access")).await?;
+            Request::Uri {
+                name,
+                reader,
+                owner,
+                pooled,
+            } => {
+                let mut access: AccessDetails = client.call(Method::GET, &path(name, "/access")).await?;
+                if *pooled {
+                    let uris = access
+                        .pooled
+                        .clone()
+                        .context("this supervisor's release has no pooled URIs")?;
+                    (access.access.uri, access.access.reader_uri) = (uris.uri, uris.reader_uri);
+                    (access.owner_uri, access.owner_reader_uri) = (uris.owner_uri, uris.owner_reader_uri);
+                }
                 self.print_uri(access, *owner, *reader)
             }
         }
@@ -233,6 +251,18 @@ impl Session {
     async fn set(&self, flags: &SetFlags) -> Result<()> {
         let (change, lifecycle) = (flags.change()?, flags.lifecycle.change()?);
         let mut changed = None;
+        // A new window already counts for these parameters.
+        if let Some(window) = lifecycle
+            .as_ref()
+            .and_then(|it| it.maintenance_window.clone())
+            .filter(|_| change.is_some())
+        {
+            let first = LifecycleChange {
+                maintenance_window: Some(window),
+                ..LifecycleChange::default()
+            };
+            self.change_lifecycle(&flags.name, &first).await?;
+        }
         if let Some(change) = change {
             changed = Some(
                 self.client

@@ -104,12 +104,22 @@ pub fn state(DatabaseDetails { database, .. }: &DatabaseDetails) -> String {
     ) + &problems(database)
 }
 
-pub fn changed(DatabaseDetails { database, .. }: &DatabaseDetails) -> String {
+pub fn changed(DatabaseDetails { database, lifecycle }: &DatabaseDetails) -> String {
     let of_gateways = database
         .warnings
         .iter()
         .filter(|it| it.starts_with("the gateway "));
-    format!("Changed database {}.\n", database.name) + &problems(database) + &field("warning", of_gateways)
+    let name = &database.name;
+    let window = lifecycle
+        .maintenance_window
+        .as_ref()
+        .filter(|_| !database.pending_restart.is_empty());
+    let restart =
+        window.map(|window| format!("{window} UTC, or now with `quorumctl database restart {name}`"));
+    format!("Changed database {name}.\n")
+        + &problems(database)
+        + &field("restarts", restart)
+        + &field("warning", of_gateways)
 }
 
 pub fn list(databases: &[DatabaseDetails]) -> String {
@@ -318,7 +328,11 @@ fn restrictions(lifecycle: &Lifecycle) -> String {
     } else {
         "refused"
     };
-    field("direct clients", [direct]) + &field("local disk", [local_disk])
+    let window = lifecycle
+        .maintenance_window
+        .as_ref()
+        .map(|window| format!("{window} UTC"));
+    field("direct clients", [direct]) + &field("local disk", [local_disk]) + &field("maintenance", window)
 }
 
 fn usage(usage: &Usage) -> String {
@@ -377,11 +391,11 @@ fn field(label: &str, values: impl IntoIterator<Item = impl ToString>) -> String
 }
 
 /// Returns the name that a variant has in JSON.
-fn word(variant: impl Serialize) -> String {
+pub fn word(variant: impl Serialize) -> String {
     serde_json::json!(variant).as_str().unwrap_or_default().to_owned()
 }
 
-fn or_dash(value: Option<impl ToString>) -> String {
+pub fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 

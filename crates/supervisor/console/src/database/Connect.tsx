@@ -13,12 +13,15 @@ type Kind = "uri" | "reader_uri";
 export function Connect({ database }: { database: Database }) {
   const [kind, setKind] = useState<Kind>("uri");
   const [isOwner, setOwner] = useState(false);
+  const [isPooled, setPooled] = useState(false);
   const [revealed, reveal] = useState<Access | null>(null);
   const [isCopied, setCopied] = useState(false);
   const task = useTask();
   const fetchAccess = () => read<Access>(`databases/${database.name}/access`);
-  const uriOf = (access: Access) => (isOwner ? (access[`owner_${kind}`] ?? "") : access[kind]);
-  const hidden = isOwner ? database[kind].replace(/\/\/[^@]*\./, "//owner.") : database[kind];
+  const uriOf = (access: Access) =>
+    (isPooled ? access.pooled : access)?.[isOwner ? (`owner_${kind}` as const) : kind] ?? "";
+  const ofRole = isOwner ? database[kind].replace(/\/\/[^@]*\./, "//owner.") : database[kind];
+  const hidden = isPooled ? ofRole.replace("@", "~pool@") : ofRole;
   const toggle = async () => reveal(revealed ? null : await fetchAccess());
   const copy = async () => {
     const access = await fetchAccess();
@@ -38,6 +41,7 @@ export function Connect({ database }: { database: Database }) {
         {Boolean(database.lifecycle.owner_generation) && (
           <Choice<boolean> options={{ Superuser: false, Owner: true }} value={isOwner} onChange={setOwner} />
         )}
+        <Choice<boolean> options={{ Session: false, Pooled: true }} value={isPooled} onChange={setPooled} />
         <code class="uri">{revealed ? uriOf(revealed) : hidden}</code>
         <button onClick={() => task.run(toggle)}>{revealed ? "Hide password" : "Show password"}</button>
         <button

@@ -63,8 +63,8 @@ export function Load({ database }: { database: Database }) {
   );
 }
 
-function withGaps(samples: Sample[]) {
-  const points: { time: number; sample: Sample | null }[] = [];
+export function withGaps<T extends { time_ms: number }>(samples: T[]) {
+  const points: { time: number; sample: T | null }[] = [];
   for (const sample of samples) {
     const previous = points.at(-1)?.time ?? sample.time_ms;
     if (sample.time_ms - previous > MAX_STEP_MS) points.push({ time: previous + 1, sample: null });

@@ -1,12 +1,13 @@
 // Changes of a database's policy, quota, shares, parameters, password, name and lifetime, and its deletion.
 
 import { useState } from "preact/hooks";
-import { change } from "../api/client";
+import { change, read } from "../api/client";
 import type { Database, Layout, Lifecycle } from "../api/messages";
 import { Card } from "../ui/basics";
 import { Checkbox, Field, Form, text } from "../ui/forms";
 import type { DialogName } from "./dialogs";
 import { QuotaField, readQuota, readShares, ShareFields } from "./layout";
+import { Parameters } from "./Parameters";
 import { PolicyFields, readChange } from "./policy";
 
 const GB = 2 ** 30;
@@ -21,11 +22,17 @@ export function Settings({ database, open }: { database: Database; open: (dialog
     await change("PATCH", path, { policy });
     setSaved({ ...saved, ...policy });
   };
-  const setParameter = (form: FormData) =>
-    change("PATCH", path, {
+  const setParameter = async (form: FormData) => {
+    await change("PATCH", path, {
       parameters: { [text(form, "parameter").trim()]: text(form, "value") || null },
       defer_restart: !form.has("restart"),
     });
+    // Outside a maintenance window, that request leaves the restart for later.
+    if (form.has("restart") && database.lifecycle.maintenance_window) {
+      const { pending_restart } = await read<Database>(path);
+      if (pending_restart.length > 0) await change("POST", `${path}/restart`);
+    }
+  };
   return (
     <>
       <Card title="Policy" aside="CPU and memory are for each compute">
@@ -36,15 +43,20 @@ export function Settings({ database, open }: { database: Database; open: (dialog
       {database.layout && <Storage path={path} layout={database.layout} />}
       {database.policy.is_managed && (
         <Card title="PostgreSQL parameters">
+          <Parameters database={database} />
           <Form action="Set parameter" done="Saved." onSubmit={setParameter}>
             <div class="pair">
               <Field label="Parameter" name="parameter" hint="For example, work_mem." required />
               <Field label="Value" name="value" hint="Leave it empty to return to the default." />
             </div>
-            <Checkbox label="Restart now if the parameter needs it, which ends all sessions" name="restart" />
+            <Checkbox
+              label="Restart now if the parameter needs it, which ends the sessions without a pool"
+              name="restart"
+            />
           </Form>
         </Card>
       )}
+      {database.policy.is_managed && <Maintenance path={path} lifecycle={database.lifecycle} />}
       {database.policy.is_managed && <Isolation path={path} lifecycle={database.lifecycle} />}
       <div class="pair">
         <Card title="Password">
@@ -106,6 +118,24 @@ function Storage({ path, layout }: { path: string; layout: Layout }) {
         </Form>
       </Card>
     </div>
+  );
+}
+
+function Maintenance({ path, lifecycle }: { path: string; lifecycle: Lifecycle }) {
+  const [initial] = useState(lifecycle);
+  const save = (form: FormData) =>
+    change("PATCH", `${path}/lifecycle`, { maintenance_window: text(form, "window").trim() || "none" });
+  return (
+    <Card title="Maintenance">
+      <Form action="Save window" done="Saved." onSubmit={save}>
+        <Field
+          label="Window in UTC"
+          name="window"
+          defaultValue={initial.maintenance_window ?? ""}
+          hint="Such as sat,sun 03:00-04:00. Restarts for parameters, releases and images wait for it. Leave it empty for none."
+        />
+      </Form>
+    </Card>
   );
 }
 

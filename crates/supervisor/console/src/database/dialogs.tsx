@@ -40,6 +40,7 @@ export const DIALOGS = {
   promote: plainDialog("Promote", { promote: {} }),
   rejoin: RejoinDialog,
   failover: FailoverDialog,
+  restart: RestartDialog,
   stop: StopDialog,
   password: PasswordDialog,
   rotate: RotateDialog,
@@ -188,6 +189,18 @@ function FailoverDialog({ database: { name, computes, policy }, onClose }: Props
           ))}
         </select>
       </label>
+    </Dialog>
+  );
+}
+
+function RestartDialog({ database: { name }, onClose }: Props) {
+  const submit = () => change("POST", `databases/${name}/restart`);
+  return (
+    <Dialog title={`Restart ${name}`} action="Restart" onSubmit={submit} onClose={onClose}>
+      <p>
+        Its computes get their new parameters, release or image now. Pooled clients only wait, and other
+        sessions end.
+      </p>
     </Dialog>
   );
 }

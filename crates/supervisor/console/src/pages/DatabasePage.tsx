@@ -8,6 +8,8 @@ import { Activity, Computes, Servers } from "../database/Activity";
 import { Connect } from "../database/Connect";
 import { Copies } from "../database/Copies";
 import { DIALOGS, type DialogName } from "../database/dialogs";
+import { Events } from "../database/Events";
+import { Insight } from "../database/Insight";
 import { Load } from "../database/Load";
 import { Logs } from "../database/Logs";
 import { LifecycleNotices } from "../database/operations";
@@ -19,7 +21,7 @@ import { Badge, Card, Notice, Title } from "../ui/basics";
 import { DatabaseTable } from "./Databases";
 import { Findings } from "./Health";
 
-const TABS = ["overview", "logs", "settings"];
+const TABS = ["overview", "insight", "events", "logs", "settings"];
 
 interface Props {
   database: Database;
@@ -61,6 +63,7 @@ export function DatabasePage(props: Props) {
           >
             Fail over
           </button>
+          {state === "awake" && <button onClick={() => open("restart")}>Restart</button>}
           {isFollower && <button onClick={() => open("switchover")}>Switch over</button>}
           {isFollower && <button onClick={() => open("promote")}>Promote</button>}
           {state !== "stopped" && <button onClick={() => open("stop")}>Stop</button>}
@@ -82,9 +85,14 @@ export function DatabasePage(props: Props) {
       <Notice>{database.problem ?? (state !== "awake" && starting.error)}</Notice>
       <LifecycleNotices database={database} onCutover={() => open("cutover")} />
       {pending_restart.length > 0 && (
-        <Notice tone="busy">These parameters change at the next start: {pending_restart.join(", ")}</Notice>
+        <Notice tone="busy">
+          These parameters change at the next start
+          {lifecycle.maintenance_window && " or in the maintenance window"}: {pending_restart.join(", ")}
+        </Notice>
       )}
       {tab === "overview" && !lifecycle.is_placeholder && <Overview {...props} />}
+      {tab === "insight" && <Insight database={database} />}
+      {tab === "events" && <Events database={database} />}
       {tab === "logs" && <Logs database={database} />}
       {tab === "settings" && <Settings database={database} open={open} />}
       {Dialog && <Dialog database={database} databases={databases} onClose={() => open(null)} />}

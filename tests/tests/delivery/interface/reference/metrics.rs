@@ -9,11 +9,11 @@ pub fn metrics(metrics: &Metrics) -> Page {
     let mut page = Page::new(
         "metrics",
         "Metrics",
-        "running nodes, a gateway and the operator's source",
+        "running nodes, a gateway and the source of supervisor and operator",
     );
     page.add(
-        "`quorumd` and `quorum-gateway` serve `/metrics` for Prometheus at the address of `--metrics`. Only open segments have\n\
-         metrics of their own. The operator serves `/metrics`, `/healthz` and `/readyz` on port 7181. The supervisor has no metrics.",
+        "`quorumd`, `quorum-gateway` and `quorum-supervisor` serve `/metrics` for Prometheus at the address of `--metrics`. Only open segments have\n\
+         metrics of their own. The operator serves `/metrics`, `/healthz` and `/readyz` on port 7181.",
     );
     let mut sections = [
         "Nodes",
@@ -22,6 +22,7 @@ pub fn metrics(metrics: &Metrics) -> Page {
         "Replicas",
         "Followers",
         "Gateways",
+        "Supervisor",
         "Operator",
     ]
     .map(|title| (title, Vec::new()));
@@ -32,12 +33,13 @@ pub fn metrics(metrics: &Metrics) -> Page {
             Some("replica") => "Replicas",
             Some("follower") => "Followers",
             Some("gateway") => "Gateways",
+            Some("supervisor") => "Supervisor",
             Some("operator") => "Operator",
             _ if labels.contains("segment") => "Segments",
             _ => "Nodes",
         };
         assert!(
-            matches!(section, "Gateways" | "Operator") || labels.contains("node"),
+            matches!(section, "Gateways" | "Supervisor" | "Operator") || labels.contains("node"),
             "wait for a sample of {name}, which shows its labels"
         );
         let (_, rows) = sections.iter_mut().find(|(title, _)| *title == section).unwrap();

@@ -13,7 +13,7 @@ const IMAGES: [(&str, &[&str]); 3] = [
     ("pg-quorum-node", &["quorumd", "quorumctl"]),
     (
         "pg-quorum-service",
-        &["quorum-gateway", "quorum-operator", "quorumctl"],
+        &["pgbouncer", "quorum-gateway", "quorum-operator", "quorumctl"],
     ),
     ("pg-quorum-compute", &["quorum-agent", "quorumctl"]),
 ];
@@ -74,10 +74,11 @@ pub fn mounts(image: &str) -> Result<Vec<(PathBuf, String)>> {
     mounts.push((Path::new(DIRECTORY).join("bin"), "/usr/bin".to_owned()));
     for program in *programs {
         let built = match *program {
-            "quorum-operator" => target_directory().join("operator"),
-            _ => binaries.ours.clone(),
+            "quorum-operator" => target_directory().join("operator").join(program),
+            "pgbouncer" => deployment::pgbouncer(),
+            _ => binaries.ours.join(program),
         };
-        mounts.push((built.join(program), format!("/usr/bin/{program}")));
+        mounts.push((built, format!("/usr/bin/{program}")));
     }
     Ok(mounts)
 }
