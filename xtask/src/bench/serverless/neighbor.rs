@@ -50,6 +50,7 @@ pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
     };
     std::fs::write(root.join("idle.sql"), "SELECT pg_sleep(1)")?;
     let (mut alone, mut beside, (report, errors)) = (Vec::new(), Vec::new(), mpsc::channel());
+    service.wait_for_pages(&calm)?;
     for _ in 0..bench.options.rounds {
         alone.push(p99()?);
         let mut idle = pgbench_command(&service.rig.server, IDLE_SESSIONS, seconds + 60);
