@@ -4,6 +4,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let files = [
         "admin",
+        "origins",
         "pages",
         "peer",
         "segment",
@@ -14,10 +15,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     ]
     .map(|name| format!("pg_quorum/v1/{name}.proto"));
     let descriptors = protox::compile(&files, ["proto"])?;
+    let hide = |builder: tonic_prost_build::Builder, name| builder.type_attribute(name, "#[doc(hidden)]");
+    let builder = ["CoalesceRequest", "CoalesceReply", "Origin", "OriginChunk"]
+        .into_iter()
+        .fold(tonic_prost_build::configure(), hide);
     // Payloads stay reference-counted slices of the receive buffer.
-    tonic_prost_build::configure()
-        .bytes(".")
-        .btree_map(".")
-        .compile_fds(descriptors)?;
+    builder.bytes(".").btree_map(".").compile_fds(descriptors)?;
     Ok(())
 }

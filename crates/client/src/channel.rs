@@ -136,6 +136,10 @@ impl NodeClient {
         v1::wal_client::WalClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
     }
 
+    pub(crate) fn origins(&self) -> v1::origins_client::OriginsClient<Calls> {
+        v1::origins_client::OriginsClient::new(self.calls())
+    }
+
     pub fn admin(&self) -> v1::admin_client::AdminClient<Calls> {
         v1::admin_client::AdminClient::new(self.calls()).max_decoding_message_size(MAX_REPLY_BYTES)
     }

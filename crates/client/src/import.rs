@@ -128,7 +128,6 @@ struct Sent {
 struct Importer<'a> {
     config: &'a ClientConfig,
     empty: &'a EmptyVolume,
-    origin: Option<&'a ImportOrigin>,
     uploads: Vec<Upload>,
     replies: JoinSet<(SegmentId, Result<Option<Base>, CallError>)>,
 }
@@ -149,14 +148,13 @@ impl<'a> Importer<'a> {
     async fn begin(
         config: &'a ClientConfig,
         empty: &'a EmptyVolume,
-        origin: Option<&'a ImportOrigin>,
+        origin: Option<&ImportOrigin>,
         base: Base,
         facts: ClusterFacts,
     ) -> Importer<'a> {
         let mut import = Importer {
             config,
             empty,
-            origin,
             uploads: Vec::new(),
             replies: JoinSet::new(),
         };
@@ -199,7 +197,7 @@ impl<'a> Importer<'a> {
         segment: SegmentId,
         share: Share,
         node: NodeClient,
-        origin: Option<v1::import_chunk::Origin>,
+        origin: Option<Vec<v1::OriginChunk>>,
         base: Base,
         facts: ClusterFacts,
     ) -> Upload {
@@ -209,13 +207,12 @@ impl<'a> Importer<'a> {
                 context: Some(self.empty.takeover.context(segment).into()),
                 base: Some(base.into()),
                 facts: Some(facts.into()),
-                origin,
             }),
             ..v1::ImportChunk::default()
         };
-        let stream = futures::stream::iter([header]).chain(ReceiverStream::new(chunks));
+        let rest = ReceiverStream::new(chunks);
         self.replies
-            .spawn(async move { (segment, upload(&node, stream).await) });
+            .spawn(async move { (segment, upload(&node, origin, header, rest).await) });
         Upload {
             segment,
             share,
@@ -231,13 +228,11 @@ impl<'a> Importer<'a> {
         source: Source<impl Stream<Item = std::io::Result<ContentItem>>>,
         progress: &dyn Fn(&str),
     ) -> Result<Sent, ImportError> {
-        let shared = self.origin.into_iter().flat_map(ImportOrigin::items);
-        let shared = futures::stream::iter(shared.map(|item| Ok((item, vec![Share::WHOLE]))));
         let content = source.items.map_ok(|item| {
             let shares = shares_of(&item);
             (v1::StateItem::from(item), shares)
         });
-        let mut items = std::pin::pin!(shared.chain(content));
+        let mut items = std::pin::pin!(content);
         let mut sent = Sent::default();
         let mut chunk = Vec::new();
         let mut chunk_bytes = 0;
@@ -394,9 +389,28 @@ fn shares_of(item: &ContentItem) -> Vec<Share> {
 
 async fn upload(
     node: &NodeClient,
-    chunks: impl Stream<Item = v1::ImportChunk> + Send + 'static,
+    origin: Option<Vec<v1::OriginChunk>>,
+    header: v1::ImportChunk,
+    rest: ReceiverStream<v1::ImportChunk>,
 ) -> Result<Option<Base>, CallError> {
-    let reply = node.admin().import_base(chunks).await?.into_inner();
+    let reply = match origin {
+        None => {
+            node.admin()
+                .import_base(futures::stream::iter([header]).chain(rest))
+                .await
+        }
+        Some(mut first) => {
+            first[0].chunk = Some(header);
+            let rest = rest.map(|chunk| v1::OriginChunk {
+                chunk: Some(chunk),
+                ..v1::OriginChunk::default()
+            });
+            node.origins()
+                .import_base(futures::stream::iter(first).chain(rest))
+                .await
+        }
+    };
+    let reply = reply?.into_inner();
     match reply.refused {
         Some(refused) => Err(CallError::refusal(refused)),
         None => Ok(reply.base.map(Base::try_from).transpose()?),

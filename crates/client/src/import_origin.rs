@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::v1;
-use proto::v1::state_item::{Item, RelationSize};
+use proto::v1::state_item::RelationSize;
 use quorum::shares::is_enough_for_new_volume;
 use types::{Lsn, NodeName, RelFork, SegmentMember};
 
@@ -17,6 +17,7 @@ use crate::{Attachment, CallError, ImportError, Transport, join};
 const PATIENCE: Duration = Duration::from_mins(10);
 /// How long to wait for the rest once enough are ready. A member that is left out has to copy all pages from a peer.
 const GRACE: Duration = Duration::from_secs(30);
+const FORKS_PER_MESSAGE: usize = 10_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The origin of an import. The new volume must have its members on the same nodes: see [`crate::create_volume_beside`].
@@ -74,7 +75,7 @@ impl ImportOrigin {
             };
             let reply = within(
                 timeouts.connect + timeouts.request,
-                node.admin().coalesce(request),
+                node.origins().coalesce(request),
             )
             .await?;
             match reply.refused {
@@ -91,8 +92,8 @@ impl ImportOrigin {
         }
     }
 
-    /// Names the origin's segment on a node.
-    pub(crate) fn on(&self, node: &NodeName) -> Result<v1::import_chunk::Origin, CallError> {
+    /// Returns the first messages of an import to a node, which name the origin's segment there and the forks.
+    pub(crate) fn on(&self, node: &NodeName) -> Result<Vec<v1::OriginChunk>, CallError> {
         let mut members = self.volume.membership.all_members();
         let member = members
             .find(|member| member.node == *node)
@@ -105,20 +106,23 @@ impl ImportOrigin {
             .filter(|_| self.transport.tls.is_some());
         let token = token.map(token::TokenFile::token).transpose();
         let token = token.map_err(|error| CallError::NotAllowed(error.to_string()))?;
-        Ok(v1::import_chunk::Origin {
+        let origin = v1::Origin {
             context: Some(self.volume.context(member.segment).into()),
             lsn: self.volume.vdl.0,
             token: token.as_deref().map(str::to_owned),
-        })
-    }
-
-    /// A node that knows no origins refuses these items.
-    pub(crate) fn items(&self) -> impl Iterator<Item = v1::StateItem> {
-        self.forks.iter().map(|&(fork, blocks)| v1::StateItem {
-            item: Some(Item::SharedFork(RelationSize {
-                fork: Some(fork.into()),
-                blocks,
-            })),
-        })
+        };
+        let first = v1::OriginChunk {
+            origin: Some(origin),
+            ..v1::OriginChunk::default()
+        };
+        let size = |&(fork, blocks): &(RelFork, u32)| RelationSize {
+            fork: Some(fork.into()),
+            blocks,
+        };
+        let rest = self.forks.chunks(FORKS_PER_MESSAGE).map(|forks| v1::OriginChunk {
+            shared_forks: forks.iter().map(size).collect(),
+            ..v1::OriginChunk::default()
+        });
+        Ok([first].into_iter().chain(rest).collect())
     }
 }

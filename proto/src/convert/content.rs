@@ -60,7 +60,6 @@ impl TryFrom<v1::StateItem> for ContentItem {
                 wal: item.wal,
             },
             Item::ControlFile(bytes) => ContentItem::ControlFile(bytes),
-            Item::SharedFork(_) => return Err(WireError::Missing("the origin of a shared fork")),
         })
     }
 }

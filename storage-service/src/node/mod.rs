@@ -63,6 +63,7 @@ use crate::access::{Access, Grant};
 use crate::disk::{Disk, LossyDisk, QuotaDisk, RealDisk};
 use crate::metrics::ObservedNode;
 use crate::segment::catch_up::MAX_MESSAGE_BYTES;
+use crate::services::import::OriginsService;
 use crate::services::{
     AdminService, PagesService, PeerService, SegmentService, SlotsService, StateService, SuccessionService,
     ValuesService, WalService, serve_appends, serve_snapshot,
@@ -229,6 +230,10 @@ async fn serve(listener: TcpListener, node: ObservedNode, stopped: oneshot::Rece
             |request: Request<()>| Grant::of(&request)?.is_peer().map(|()| request),
         ))
         .add_service(v1::admin_server::AdminServer::new(admin).max_decoding_message_size(MAX_MESSAGE_BYTES))
+        .add_service(
+            v1::origins_server::OriginsServer::new(OriginsService(segments()))
+                .max_decoding_message_size(MAX_MESSAGE_BYTES),
+        )
         .add_service(v1::slots_server::SlotsServer::new(slots).max_decoding_message_size(MAX_MESSAGE_BYTES))
         .add_service(
             v1::values_server::ValuesServer::new(ValuesService(segments()))

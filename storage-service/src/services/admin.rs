@@ -1,58 +1,30 @@
 //! `Admin`: creates, renames and removes segments, imports a volume's base, and reports the node's health.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use proto::convert::{WireError, uuid_from_wire, uuid_to_wire};
 use proto::v1;
 use proto::v1::admin_server::Admin;
-use proto::v1::state_item::Item;
 use quorum::RequestContext;
 use quorum::segment::CreateRequest;
 use tokio::task::spawn_blocking;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use types::{Base, ClusterFacts, ContentItem, Lsn, RelFork, SegmentId, VolumeId, VolumeName};
+use types::{SegmentId, VolumeId, VolumeName};
 
 use super::health::node_health;
+use super::import;
 use super::name_locks::NameLocks;
-use super::read_gate::{Admission, EpochRule};
-use super::segment::blocking;
 use crate::access::{Grant, Right};
-use crate::derived::Derived;
-use crate::node::{ListedSegment, NoAnswer, OpenSegment, Removal, Segments, VolumeLabel};
-
-/// How long `Coalesce` waits for a round, and how often it looks.
-const COALESCE_PATIENCE: Duration = Duration::from_secs(1);
-const COALESCE_POLL: Duration = Duration::from_millis(10);
+use crate::node::{ListedSegment, NoAnswer, Removal, Segments, VolumeLabel};
 
 /// The `Admin` gRPC service.
 pub struct AdminService {
     segments: Arc<Segments>,
     name_locks: Mutex<NameLocks>,
-}
-
-/// The header in an import's first message.
-#[derive(Clone, Copy)]
-struct Header {
-    context: RequestContext,
-    base: Base,
-    facts: ClusterFacts,
-}
-
-impl TryFrom<v1::import_chunk::Header> for Header {
-    type Error = WireError;
-    fn try_from(wire: v1::import_chunk::Header) -> Result<Header, WireError> {
-        Ok(Header {
-            context: wire
-                .context
-                .ok_or(WireError::Missing("the context"))?
-                .try_into()?,
-            base: wire.base.ok_or(WireError::Missing("the base"))?.try_into()?,
-            facts: wire.facts.ok_or(WireError::Missing("the facts"))?.try_into()?,
-        })
-    }
 }
 
 impl AdminService {
@@ -62,113 +34,6 @@ impl AdminService {
             name_locks: Mutex::default(),
         }
     }
-
-    async fn import(&self, grant: &Grant, mut chunks: Streaming<v1::ImportChunk>) -> Result<Base, NoAnswer> {
-        let mut chunk = chunks
-            .message()
-            .await?
-            .ok_or_else(|| Status::invalid_argument("the import has no header"))?;
-        let mut header = chunk.header.take().ok_or(WireError::Missing("the header"))?;
-        let origin = header.origin.take();
-        let Header { context, base, facts } = header.try_into()?;
-        grant.may(Right::Write, context.volume)?;
-        let origin = match origin {
-            Some(origin) => {
-                let grant = grant.with_token(origin.token.as_deref());
-                let admission = Admission::new(&self.segments, grant, origin.context, EpochRule::Started);
-                Some((admission.await?.open, Lsn(origin.lsn)))
-            }
-            None => None,
-        };
-        let open = &self.segments.find(&context).await?;
-        if !blocking(&open.segment, move |segment| segment.begin_import(&context, base)).await?? {
-            return Ok(base);
-        }
-        let share = open.segment.share();
-        derive(open, move |derived| {
-            let origin = origin.as_ref().map(|(origin, lsn)| (&*origin.derived, *lsn));
-            derived.begin_import_from(origin, base, facts, share)
-        })
-        .await?;
-        let mut items: u64 = 0;
-        loop {
-            grant.may(Right::Write, context.volume)?;
-            items += chunk.items.len() as u64;
-            take_items(open, context, base, chunk.items).await?;
-            if let Some(end) = chunk.end {
-                if end.items != items {
-                    let message = format!("received {items} items, but {} were sent", end.items);
-                    return Err(Status::data_loss(message).into());
-                }
-                break;
-            }
-            chunk = chunks
-                .message()
-                .await?
-                .ok_or_else(|| Status::cancelled("the import stream ended before the end of the import"))?;
-        }
-        derive(open, move |derived| derived.finish_import(base).map(drop)).await?;
-        blocking(&open.segment, move |segment| {
-            segment.complete_import(&context, base, facts)
-        })
-        .await??;
-        Ok(base)
-    }
-
-    async fn coalesce_through(&self, grant: Grant, request: v1::CoalesceRequest) -> Result<Lsn, NoAnswer> {
-        let admission = Admission::new(&self.segments, grant, request.context, EpochRule::Started).await?;
-        let (derived, lsn) = (&admission.open.derived, Lsn(request.lsn));
-        admission.wait_readable(lsn).await?;
-        derived.request_coalescing();
-        let began = Instant::now();
-        while derived.applied_lsn() < lsn && began.elapsed() < COALESCE_PATIENCE {
-            tokio::time::sleep(COALESCE_POLL).await;
-        }
-        Ok(derived.applied_lsn())
-    }
-}
-
-async fn take_items(
-    open: &OpenSegment,
-    context: RequestContext,
-    base: Base,
-    items: Vec<v1::StateItem>,
-) -> Result<(), NoAnswer> {
-    blocking(&open.segment, move |segment| {
-        segment.renew_lease_by_import(&context)
-    })
-    .await??;
-    if items.is_empty() {
-        return Ok(());
-    }
-    let (mut content, mut shared) = (Vec::new(), Vec::new());
-    for item in items {
-        match item.item {
-            Some(Item::SharedFork(size)) => {
-                let fork = size.fork.ok_or(WireError::Missing("an item's fork"))?;
-                shared.push((RelFork::try_from(fork)?, size.blocks));
-            }
-            _ => content.push(ContentItem::try_from(item)?),
-        }
-    }
-    derive(open, move |derived| {
-        derived.import_shared_forks(base, &shared)?;
-        derived.import_items(base, content)
-    })
-    .await
-}
-
-/// Runs `work` on the derived state, on a thread that may block.
-async fn derive<E: std::fmt::Display>(
-    open: &OpenSegment,
-    work: impl FnOnce(&Derived) -> Result<(), E> + Send + 'static,
-) -> Result<(), NoAnswer> {
-    let derived = Arc::clone(&open.derived);
-    let done = spawn_blocking(move || {
-        work(&derived).map_err(|error| Status::failed_precondition(error.to_string()))
-    });
-    let done = done.await.map_err(|error| Status::internal(error.to_string()))?;
-    Ok(done?)
 }
 
 fn reply(outcome: Result<(), NoAnswer>) -> Result<Response<v1::AdminReply>, Status> {
@@ -333,37 +198,20 @@ impl Admin for AdminService {
         reply(self.segments.rename(volume, segment, renaming.try_into()?).await)
     }
 
-    async fn coalesce(
-        &self,
-        request: Request<v1::CoalesceRequest>,
-    ) -> Result<Response<v1::CoalesceReply>, Status> {
-        let (grant, mut reply) = (Grant::of(&request)?, v1::CoalesceReply::default());
-        match self.coalesce_through(grant, request.into_inner()).await {
-            Ok(applied) => reply.applied_lsn = applied.0,
-            Err(error) => reply.refused = Some(error.into_refusal()?),
-        }
-        Ok(Response::new(reply))
-    }
-
     async fn import_base(
         &self,
         request: Request<Streaming<v1::ImportChunk>>,
     ) -> Result<Response<v1::ImportReply>, Status> {
-        let grant = Grant::of(&request)?;
-        let reply = match self.import(&grant, request.into_inner()).await {
-            Ok(base) => v1::ImportReply {
-                base: Some(base.into()),
-                refused: None,
-            },
-            Err(NoAnswer::Refused(refused)) => v1::ImportReply {
-                base: None,
-                refused: Some(refused.into()),
-            },
-            Err(NoAnswer::Failed(status)) => {
-                tracing::warn!(node = %self.segments.config().name, "an import has failed: {}", status.message());
-                return Err(status);
-            }
+        let without_origin = |chunk| v1::OriginChunk {
+            chunk: Some(chunk),
+            ..v1::OriginChunk::default()
         };
-        Ok(Response::new(reply))
+        let grant = Grant::of(&request)?;
+        import::answer(
+            &self.segments,
+            &grant,
+            request.into_inner().map(|chunk| chunk.map(without_origin)),
+        )
+        .await
     }
 }

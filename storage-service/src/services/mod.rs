@@ -11,6 +11,7 @@ mod follow;
 mod follow_archive;
 mod health;
 mod hold;
+pub(crate) mod import;
 mod name_locks;
 mod pages;
 mod peer;

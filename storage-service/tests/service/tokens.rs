@@ -8,6 +8,7 @@ use proto::convert::uuid_to_wire;
 use proto::frames::{FrameReader, MAX_FRAME_BYTES, write_frame};
 use proto::v1;
 use proto::v1::admin_client::AdminClient;
+use proto::v1::origins_client::OriginsClient;
 use proto::v1::pages_client::PagesClient;
 use proto::v1::peer_client::PeerClient;
 use proto::v1::segment_client::SegmentClient;
@@ -200,7 +201,6 @@ impl Site {
                 context: Some(self.context(volume).into()),
                 base: Some(base().into()),
                 facts: Some(facts().into()),
-                origin: None,
             }),
             items: Vec::new(),
             end: None,
@@ -363,7 +363,7 @@ impl Site {
             ("unchanged", code(calls.pages().get_unchanged(unchanged).await)),
             ("size", code(calls.pages().get_relation_size(size).await)),
             ("hold", first(calls.pages().hold_read_point(hold).await).await),
-            ("coalesce", code(calls.admin().coalesce(coalesce).await)),
+            ("coalesce", code(calls.origins().coalesce(coalesce).await)),
             ("image", first(calls.state().get_compute_image(image).await).await),
             ("replica", code(calls.succession().announce(replica).await)),
             ("outlook", code(calls.succession().get_outlook(outlook).await)),
@@ -434,6 +434,10 @@ impl Calls {
 
     fn admin(&self) -> AdminClient<Service> {
         AdminClient::new(self.service())
+    }
+
+    fn origins(&self) -> OriginsClient<Service> {
+        OriginsClient::new(self.service())
     }
 
     fn pages(&self) -> PagesClient<Service> {
@@ -588,13 +592,17 @@ async fn a_token_is_good_for_its_volume_and_its_role_only() {
     let mut denied = site.writes(&reader, ours).await;
     denied.extend(site.writes(&stranger, ours).await);
     denied.extend(site.reads(&stranger, ours).await);
-    let mut theft = site.import_header(other);
-    theft.header.as_mut().unwrap().origin = Some(v1::import_chunk::Origin {
+    let origin = Some(v1::Origin {
         context: Some(site.context(ours).into()),
         lsn: BASE.0,
         token: Some(token(&site.pki(), "own", other, Role::Compute, HOUR)),
     });
-    let import = stranger.admin().import_base(tokio_stream::iter([theft])).await;
+    let theft = v1::OriginChunk {
+        origin,
+        shared_forks: Vec::new(),
+        chunk: Some(site.import_header(other)),
+    };
+    let import = stranger.origins().import_base(tokio_stream::iter([theft])).await;
     denied.push(("origin", code(import)));
     for (what, answer) in &denied {
         assert_eq!(*answer, Some(Code::PermissionDenied), "{what}");
