@@ -9,6 +9,7 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 const RESERVE_BYTES: u64 = 16 << 20;
 const RESERVE: &str = "reserve";
 
+#[derive(Clone, Copy)]
 pub struct Space {
     pub free_bytes: u64,
     pub bytes: u64,

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use agent::jobs::messages::{JobReply, JobRequest};
 use agent::messages::{Alteration, Order, Report, Setup, Spec, StartAs};
@@ -32,6 +32,8 @@ use crate::service::{DISK_CHECK, ISOLATION_CHECK, problem};
 
 /// How often to look at the free space.
 const DISK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a shortage is reported. Caches and crashed servers give up their space, which would hide it.
+const SHORTAGE_MEMORY: Duration = Duration::from_mins(1);
 const STILL_SHARED: &str = "its computes still run under the account that they share with other databases";
 const SEPARATE_REMEDY: &str =
     "stop and start the database; one with tablespaces needs the steps in the manual's page on security";
@@ -68,6 +70,7 @@ struct Machine {
     installations: Vec<Installation>,
     parents: Groups,
     warnings: Vec<String>,
+    last_shortage: Mutex<Option<(Instant, Space)>>,
     state: Mutex<State>,
 }
 
@@ -140,6 +143,7 @@ impl Processes {
             files,
             launcher,
             warnings,
+            last_shortage: Mutex::default(),
             state: Mutex::new(state),
         };
         machine.adopt()?;
@@ -193,13 +197,25 @@ impl Driver for Processes {
             });
         }
         findings.dedup();
-        findings.extend(Space::of(&options.data_dir).filter(Space::is_short).map(|space| {
+        let recent = self
+            .0
+            .last_shortage
+            .lock()
+            .filter(|(at, _)| at.elapsed() < SHORTAGE_MEMORY);
+        let present = Space::of(&options.data_dir).filter(Space::is_short);
+        let tense = if present.is_some() {
+            "has"
+        } else {
+            "has just had only"
+        };
+        findings.extend(present.or(recent.map(|(_, space)| space)).map(|space| {
             let (free, all, directory) = (
                 space.free_bytes >> 20,
                 space.bytes >> 20,
                 options.data_dir.display(),
             );
-            let message = format!("the disk of the supervisor and its computes has {free} of {all} MB free");
+            let message =
+                format!("the disk of the supervisor and its computes {tense} {free} of {all} MB free");
             problem(
                 DISK_CHECK,
                 &message,
@@ -328,10 +344,8 @@ async fn keep_space(machine: Weak<Machine>) {
         let Some(machine) = machine.upgrade() else { return };
         let data_dir = machine.options.data_dir.clone();
         let look = move || Space::of(&data_dir).inspect(|space| fill_reserve(&data_dir, space));
-        if spawn_blocking(look)
-            .await
-            .is_ok_and(|it| it.is_some_and(|space| space.is_short()))
-        {
+        if let Some(space) = spawn_blocking(look).await.ok().flatten().filter(Space::is_short) {
+            *machine.last_shortage.lock() = Some((Instant::now(), space));
             let evicted = machine.state.lock().caches.evict();
             evicted
                 .into_iter()

@@ -92,6 +92,8 @@ fn a_neighbor_writes_beside_a_greedy_database_and_the_supervisor_survives_a_full
         disk.fill(0);
         !cache.exists() && service.show("greedy").state == State::Stopped
     });
+    disk.free();
+    assert_eq!(findings(&service, "compute_disk").len(), 1);
     service.kill_supervisor();
     disk.fill(0);
     let rest = std::fs::File::create(service.supervisor.process().data.join("rest"));
