@@ -8,10 +8,13 @@ use quorum::succession::{ServerReport, ServerState};
 use tokio::time::sleep;
 
 use crate::directory::client_config;
+use crate::messages::Phase;
 use crate::status::Status;
 
 /// How long a replica that has just started may take to become fit.
 const FITNESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a writer waits for a successor before it chooses again, in case that has ended.
+const ORDER_INTERVAL: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(100);
 
 /// Orders this replica to become the writer, and does not wait for that.
@@ -26,9 +29,12 @@ pub async fn promote(status: &Status) -> Result<()> {
 pub async fn resign(status: &Status) -> Result<String> {
     let own = status.report().compute;
     let is_other = |server: &ServerReport| Some(server.compute) != own;
-    let list = order(status, is_other).await?;
+    let (mut list, mut ordered_at) = (order(status, is_other).await?, Instant::now());
     loop {
         sleep(POLL).await;
+        if ordered_at.elapsed() >= ORDER_INTERVAL && status.report().phase == Phase::Writer {
+            (list, ordered_at) = (order(status, is_other).await?, Instant::now());
+        }
         let mut servers = list.running_servers().await.into_iter().flatten();
         if let Some(writer) = servers.find(|server| is_other(server) && !server.is_replica()) {
             return Ok(writer.name);

@@ -65,6 +65,9 @@ pub struct Setup {
     /// Whether the database's maintenance window is closed, so that an outdated compute is not yet replaced.
     #[serde(default)]
     pub defers_replacement: bool,
+    /// The database's size at the compute's start. 0 if it is unknown.
+    #[serde(default)]
+    pub size_bytes: u64,
 }
 
 impl From<Spec> for Setup {
@@ -73,6 +76,7 @@ impl From<Spec> for Setup {
             spec,
             isolation: Isolation::default(),
             defers_replacement: false,
+            size_bytes: 0,
         }
     }
 }

@@ -88,6 +88,16 @@ pub(crate) fn memory_bytes(pids: &[u32]) -> u64 {
     (private_kb + shared_kb) << 10
 }
 
+/// Returns the memory of this container as the kubelet counts it ("Node-pressure Eviction"): with the active page cache.
+pub(crate) fn working_set_bytes() -> Option<u64> {
+    let read = |name| fs::read_to_string(format!("/sys/fs/cgroup/memory.{name}")).ok();
+    let (current, statistics) = (read("current")?.trim().parse::<u64>().ok()?, read("stat")?);
+    let inactive = statistics
+        .lines()
+        .find_map(|line| line.strip_prefix("inactive_file "))?;
+    Some(current.saturating_sub(inactive.parse().ok()?))
+}
+
 pub(crate) fn to_pid(pid: u32) -> Option<Pid> {
     Pid::from_raw(pid.try_into().ok()?)
 }

@@ -19,6 +19,7 @@ pub struct Status {
     pub placement: Placement,
     pub setup: watch::Sender<Setup>,
     pub log: Log,
+    pub is_pod: bool,
     pub stop_ordered: Notify,
     pub job: crate::jobs::Runner,
     pub crashes: Mutex<Crashes>,
@@ -36,6 +37,7 @@ impl Status {
                 ..Report::default()
             }),
             placement,
+            is_pod: false,
             setup: watch::Sender::new(setup),
             stop_ordered: Notify::new(),
             job: Default::default(),

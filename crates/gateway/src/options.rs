@@ -66,6 +66,9 @@ pub struct Options {
     /// Run this program for pooled clients [default: pgbouncer in PATH or /usr/sbin].
     #[arg(long, env = "QUORUM_GATEWAY_PGBOUNCER", value_name = "FILE")]
     pub(crate) pgbouncer: Option<PathBuf>,
+    /// After a signal, give sessions this long to end. In the second half, each ends before its next transaction.
+    #[arg(long, env = "QUORUM_GATEWAY_DRAIN_TIMEOUT", value_name = "DURATION", value_parser = parse_timeout)]
+    pub(crate) drain_timeout: Option<Duration>,
     #[command(flatten)]
     pub(crate) limits: Limits,
 }

@@ -75,6 +75,7 @@ pub async fn serve(options: Options) -> Result<()> {
         half_open: HalfOpen::default(),
         connections: Count::default(),
         counters: Counters::default(),
+        is_ending: Arc::default(),
     });
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let workers = (0..options.threads.unwrap_or(cores.div_ceil(2))).map(|_| Worker::start());
@@ -100,6 +101,13 @@ pub async fn serve(options: Options) -> Result<()> {
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}
         ended = tasks.join_next() => bail!("a task has ended: {ended:?}"),
+    }
+    if let Some(limit) = options.drain_timeout {
+        tokio::select! {
+            () = session::ending::drain(&gateway, limit) => {}
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
     }
     tracing::info!("stopping, which ends {} connections", gateway.connections.get());
     Ok(())

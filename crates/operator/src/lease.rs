@@ -7,22 +7,38 @@ use std::time::Duration;
 
 use api::Problem;
 use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::PostParams;
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
+use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::request::send;
 
 const NAME: &str = "pg-quorum-operator";
+const LEADER_LABEL: &str = "pg-quorum.internal/leader";
 const CHECKPOINT_ANNOTATION: &str = "pg-quorum.internal/deletions-checkpoint";
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The resource version up to which all deletions of databases have been handled. The Lease passes it to the next operator.
 pub type Checkpoint = watch::Sender<Option<String>>;
+
+/// Makes the operators' Service lead to this pod alone.
+pub async fn label_leader(pods: Api<Pod>, own: &str) -> Result<(), Problem> {
+    let label = async |name: &str, value: Option<&str>| {
+        let patch = Patch::Merge(json!({"metadata": {"labels": {LEADER_LABEL: value}}}));
+        send(pods.patch_metadata(name, &PatchParams::default(), &patch)).await
+    };
+    for former in send(pods.list_metadata(&ListParams::default().labels(LEADER_LABEL))).await? {
+        // It may be gone by now.
+        drop(label(&former.name_any(), None).await);
+    }
+    label(own, Some("true")).await.map(drop)
+}
 
 pub struct Leadership {
     leases: Api<Lease>,
@@ -85,15 +101,24 @@ impl Leadership {
 
     /// Renews the Lease until that fails. The process must then end.
     pub async fn keep(&mut self) -> anyhow::Error {
-        let mut checkpoint = self.checkpoint.subscribe();
+        let (mut checkpoint, interval) = (self.checkpoint.subscribe(), self.duration / 6);
+        let mut pause = interval;
         loop {
-            let _ = timeout(self.duration / 6, checkpoint.changed()).await;
-            match timeout_at(self.renewed_at + self.duration * 2 / 3, self.renew()).await {
+            let _ = timeout(pause, checkpoint.changed()).await;
+            // One request that stalls must leave time for others.
+            let (deadline, began) = (self.renewed_at + self.duration * 2 / 3, Instant::now());
+            match timeout_at(deadline.min(began + interval), self.renew()).await {
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(other))) => return anyhow::anyhow!("{other} has taken the Lease"),
+                _ if Instant::now() >= deadline => return anyhow::anyhow!("cannot renew the Lease in time"),
                 Ok(Err(problem)) => tracing::warn!("cannot renew the Lease: {problem}"),
-                Err(_) => return anyhow::anyhow!("cannot renew the Lease in time"),
+                Err(_) => tracing::warn!("cannot renew the Lease: the Kubernetes API does not answer"),
             }
+            pause = if self.renewed_at >= began {
+                interval
+            } else {
+                interval / 10
+            };
         }
     }
 

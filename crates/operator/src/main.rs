@@ -25,6 +25,10 @@ use clap::Parser;
 
 use crate::options::Command;
 
+/// glibc's allocator keeps the memory of a burst of work: four times what is in use.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> ExitCode {
     let outcome = match Command::parse() {
         Command::Run(options) => startup::run(*options),

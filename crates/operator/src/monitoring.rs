@@ -3,6 +3,7 @@
 //! Neither probe depends on the storage nodes, which wait for the operator's certificates.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -27,8 +28,14 @@ const MAX_CONNECTIONS: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Set when the operator holds the Lease and serves its API.
-pub type Monitor = Arc<OnceLock<Arc<Reconciler>>>;
+pub type Monitor = Arc<Role>;
+
+#[derive(Default)]
+pub struct Role {
+    /// Set when the operator holds the Lease and serves its API.
+    pub reconciler: OnceLock<Arc<Reconciler>>,
+    pub is_standby: AtomicBool,
+}
 
 type Label = [(&'static str, String); 1];
 type Gauges = Family<Label, Gauge>;
@@ -41,10 +48,8 @@ pub async fn serve(listener: TcpListener, monitor: Monitor) {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let reconciler = monitor.get().cloned();
-        let service = service_fn(move |request| {
-            std::future::ready(respond(request.uri().path(), reconciler.as_deref()))
-        });
+        let monitor = monitor.clone();
+        let service = service_fn(move |request| std::future::ready(respond(request.uri().path(), &monitor)));
         let connection = http1::Builder::new()
             .keep_alive(false)
             .serve_connection(TokioIo::new(socket), service);
@@ -55,10 +60,12 @@ pub async fn serve(listener: TcpListener, monitor: Monitor) {
     }
 }
 
-fn respond(path: &str, reconciler: Option<&Reconciler>) -> Result<Response<String>, fmt::Error> {
-    let mut response = Response::new(String::new());
+fn respond(path: &str, role: &Role) -> Result<Response<String>, fmt::Error> {
+    let (mut response, reconciler) = (Response::new(String::new()), role.reconciler.get());
     match path {
-        "/readyz" if reconciler.is_none() => *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE,
+        "/readyz" if reconciler.is_none() && !role.is_standby.load(Ordering::Relaxed) => {
+            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE
+        }
         "/readyz" | "/healthz" => {}
         "/metrics" => {
             let mut registry = Registry::with_prefix("pg_quorum_operator");

@@ -37,6 +37,9 @@ pub struct Options {
     /// The pod's name, with which a restarted container keeps the Lease [default: a random one]
     #[arg(long, env = "QUORUM_OPERATOR_IDENTITY", value_name = "NAME")]
     pub identity: Option<String>,
+    /// Count as ready while another operator has the Lease, and label the pod once this one serves
+    #[arg(long, env = "QUORUM_OPERATOR_STANDBY", requires = "identity")]
+    pub standby: bool,
     /// How long another operator waits for a silent one
     #[arg(long, env = "QUORUM_OPERATOR_LEASE_DURATION", value_name = "DURATION", default_value = "15s", value_parser = parse_timeout)]
     pub lease_duration: Duration,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api::Problem;
 
+pub const FIELD_MANAGER: &str = "quorum-operator";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, Problem> {

@@ -5,6 +5,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{PathBuf, absolute};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result};
 use kube::api::ListParams;
@@ -21,7 +22,7 @@ use types::VolumeId;
 use uuid::Uuid;
 
 use crate::cluster::{ApiTokens, Cluster};
-use crate::lease::{Checkpoint, Leadership};
+use crate::lease::{Checkpoint, Leadership, label_leader};
 use crate::monitoring::{self, Monitor};
 use crate::options::Options;
 use crate::pods::Pods;
@@ -55,10 +56,12 @@ async fn run_under_lease(options: Options) -> Result<()> {
     let identity = options.identity.clone().filter(|identity| !identity.is_empty());
     let identity = identity.unwrap_or_else(|| Uuid::new_v4().to_string());
     let leases = Api::default_namespaced(client.clone());
+    monitor.is_standby.store(options.standby, Ordering::Relaxed);
     let mut leadership = tokio::select! {
         leadership = Leadership::acquire(leases, identity, options.lease_duration) => leadership,
         _ = terminate.recv() => return Ok(()),
     };
+    monitor.is_standby.store(false, Ordering::Relaxed);
     let checkpoint = leadership.checkpoint.clone();
     let outcome = tokio::select! {
         error = leadership.keep() => return Err(error),
@@ -116,6 +119,9 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
         volume_options(&options, &cluster.authority_dir()),
     )?;
     volumes.name_regions(options.region.clone());
+    if options.cluster.kept_nodes_per_zone.is_some() {
+        tokio::spawn(volumes.clone().keep_emptying());
+    }
     let pods = Pods::adopt(
         client.clone(),
         namespace,
@@ -134,8 +140,13 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
         compute_host: None,
     });
     let listener = listen(options.listen).await?;
+    if let Some(pod) = options.identity.filter(|_| options.standby) {
+        label_leader(Api::default_namespaced(client.clone()), &pod)
+            .await
+            .context("cannot label the pod")?;
+    }
     let reconciler = Reconciler::start(client, service.clone(), checkpoint, authority);
-    monitor.get_or_init(|| Arc::clone(&reconciler));
+    monitor.reconciler.get_or_init(|| Arc::clone(&reconciler));
     tracing::info!(listen = %options.listen, "serving the API and the console");
     let changes = Arc::new(Requests(reconciler));
     tokio::select! {

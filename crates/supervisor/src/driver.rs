@@ -76,6 +76,12 @@ pub trait Driver: Send + Sync {
         self.configure(slot, &setup.spec).await
     }
 
+    /// Whether somebody else is about to end a compute, so that it must be replaced now.
+    #[doc(hidden)]
+    fn is_evicted(&self, _volume: VolumeId, _slot: Slot) -> bool {
+        false
+    }
+
     /// Returns the problems of the place where the computes run.
     #[doc(hidden)]
     fn findings(&self) -> Vec<Finding> {

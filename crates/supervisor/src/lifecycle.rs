@@ -30,7 +30,7 @@ pub struct Lifecycle {
     pub former_state: Option<FormerState>,
     pub pending: Option<Pending>,
     pub last_operation: Option<Operation>,
-    /// For each field of a resource that asks for an operation, the last value that was acted on.
+    /// For each field of a resource that asks for an operation, a note of the values that were acted on.
     pub requests: BTreeMap<String, String>,
     pub generations: Generations,
     /// With `None`, these two have the installation's default.

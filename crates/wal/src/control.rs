@@ -178,6 +178,18 @@ impl ControlFile {
         self.set_crc();
     }
 
+    /// Whether the cluster has become a volume on AArch64. Other volumes are of x86-64.
+    #[doc(hidden)]
+    pub fn is_of_aarch64(&self) -> bool {
+        self.data[at::IS_OF_AARCH64] == 1
+    }
+
+    #[doc(hidden)]
+    pub fn set_aarch64(&mut self) {
+        self.set(at::IS_OF_AARCH64, &[1]);
+        self.set_crc();
+    }
+
     /// Returns the settings that the log carries.
     pub fn parameters(&self) -> Parameters {
         Parameters {

@@ -9,6 +9,7 @@ gateway:
   resources:
     requests: {cpu: 25m, memory: 32Mi}
 operator:
+  replicas: 1
   resources:
     requests: {cpu: 25m, memory: 64Mi}
 computes:

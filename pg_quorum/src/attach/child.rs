@@ -9,7 +9,7 @@ use pgdata::{
 };
 use types::{Base, VolumeId};
 
-use super::control_file::{LocalControl, check_version, read_control_file};
+use super::control_file::{LocalControl, check_architecture, check_version, read_control_file};
 use super::import::import_cluster;
 use super::legacy::{self, LastWriter};
 use super::open_replica::open_replica;
@@ -45,6 +45,7 @@ async fn attach(settings: &AttachSettings, reporter: &Reporter) -> Result<()> {
     if settings.is_replica {
         // A replica keeps no pages, whether or not this start succeeds.
         warm::forget_whole();
+        check_architecture(&local_control.parsed, true)?;
         if let Some(volume) = cached_volume(settings) {
             let layout = Layout::new(&settings.pgdata, &local_control.parsed.facts());
             LegacyDirectory::detect(&layout).map_or(Ok(()), LegacyDirectory::finish)?;
@@ -64,6 +65,10 @@ async fn open_as_writer(
     reporter: &Reporter,
 ) -> Result<()> {
     let mut cluster = look_at_cluster(settings, local_control)?;
+    check_architecture(
+        &local_control.parsed,
+        cluster.contents == DirectoryContents::Cache,
+    )?;
     let layout = Layout::new(&settings.pgdata, &local_control.parsed.facts());
     let last_lease = last_lease::keep(settings, reporter);
     let mut whole_since = warm::whole_since(&layout, local_control.parsed.state(), reporter);

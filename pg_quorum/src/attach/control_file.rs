@@ -4,13 +4,28 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 
 use pgdata::{Failure, Layout, Result};
+use types::PgMajor;
 use wal::ControlFile;
 
 use super::AttachSettings;
 
+const IS_AARCH64: bool = cfg!(target_arch = "aarch64");
+
 pub struct LocalControl {
     pub parsed: ControlFile,
-    pub bytes: Vec<u8>,
+    bytes: Vec<u8>,
+}
+
+impl LocalControl {
+    /// Returns the file for a new volume, which records the architecture.
+    pub fn bytes_to_import(&self) -> Vec<u8> {
+        if !IS_AARCH64 {
+            return self.bytes.clone();
+        }
+        let mut marked = self.parsed.clone();
+        marked.set_aarch64();
+        marked.to_bytes()
+    }
 }
 
 pub fn read_control_file(settings: &AttachSettings) -> Result<LocalControl> {
@@ -32,6 +47,25 @@ pub fn check_version(settings: &AttachSettings, control: &ControlFile) -> Result
         );
     }
     Ok(())
+}
+
+/// The type `char` is signed only on x86-64, and some indexes are in its order. PostgreSQL 18 records that order, and follows it.
+/// The file of a cache is a copy of its volume's.
+pub fn check_architecture(control: &ControlFile, is_cache: bool) -> Result<()> {
+    let is_recorded = is_cache || control.is_of_aarch64();
+    if !is_recorded || control.is_of_aarch64() == IS_AARCH64 || control.facts().pg_major >= PgMajor::V18 {
+        return Ok(());
+    }
+    let [own, other] = if IS_AARCH64 {
+        ["AArch64", "x86-64"]
+    } else {
+        ["x86-64", "AArch64"]
+    };
+    Err(Failure::new(format!(
+        "this database is of {other}, but this server runs on {own}"
+    ))
+    .detail("Indexes such as those of pg_trgm would give wrong answers.")
+    .hint("Use a machine of the former architecture. To change it, use pg_dump."))
 }
 
 /// Writes the file in place and without a sync, so that a crash of the machine at any moment leaves a whole file, from

@@ -37,7 +37,7 @@ pub async fn import_cluster(
     }
     let facts = control.parsed.facts();
     let layout = Layout::new(&settings.pgdata, &facts);
-    let cluster = stopped_cluster(&layout, &control.parsed, &control.bytes)?;
+    let cluster = stopped_cluster(&layout, &control.parsed, &control.bytes_to_import())?;
     let total = measure(&layout)?;
     let started = Instant::now();
     reporter.log(format!(

@@ -51,12 +51,11 @@ impl ControlPlane {
         plane.start_api_server();
         let common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0";
         plane.spawn("kube-scheduler", common);
-        // Without the controller of their life cycle, Nodes need no heartbeats.
         plane.spawn(
             "kube-controller-manager",
             &format!(
                 "{common} --root-ca-file=ca.crt --flex-volume-plugin-dir=plugins --kube-api-qps=200
-                 --controllers=*,-node-lifecycle-controller"
+                 --node-monitor-grace-period=30s --node-monitor-period=2s"
             ),
         );
         plane.create_defaults();
@@ -151,6 +150,7 @@ impl ControlPlane {
         let class = json!({
             "metadata": {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
             "provisioner": "kubernetes.io/no-provisioner",
+            "allowVolumeExpansion": true,
             "volumeBindingMode": "WaitForFirstConsumer",
         });
         self.api.create("/apis/storage.k8s.io/v1/storageclasses", &class);

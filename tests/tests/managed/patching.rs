@@ -36,7 +36,7 @@ fn a_parameter_waits_for_the_window_and_arrives_by_a_failover() {
         .uri;
     let before = service.wait_for_replicas("shop", 1).computes;
     let uri = pooled(&service, "shop").uri;
-    let clients = Clients::start(&service, &uri, 4);
+    let clients = Clients::start(&uri, 4);
     assert_contains(
         &service.refused(&["set", "shop", "--maintenance-window=soon"]),
         "03:00-04:00",
@@ -82,7 +82,7 @@ fn a_parameter_waits_for_the_window_and_arrives_by_a_failover() {
         "the restart has failed",
     );
     service.run(&["set", "shop", "shared_buffers=200MB"]);
-    assert_eq!(clients.finish(&service, &uri).failed, []);
+    assert_eq!(clients.finish(&uri).failed, []);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_new_minor_release_arrives_by_itself_and_unlogged_rows_stay() {
     let [_, scratch] = ["shop", "scratch"].map(|name| service.create(name, &["--sleep-after=never"]).uri);
     service.psql(&scratch, "CREATE UNLOGGED TABLE u AS SELECT 7");
     let uri = pooled(&service, "shop").uri;
-    let clients = Clients::start(&service, &uri, 4);
+    let clients = Clients::start(&uri, 4);
     let before = ["shop", "scratch"].map(|name| (name, service.writer(name).postmaster()));
 
     fs::copy(installed.postgres("postgres"), own.join("new")).unwrap();
@@ -123,5 +123,5 @@ fn a_new_minor_release_arrives_by_itself_and_unlogged_rows_stay() {
     }
     assert_eq!(messages(&service, "shop", EventKind::Failover).len(), 1);
     assert_eq!(service.psql(&scratch, "TABLE u"), "7");
-    assert_eq!(clients.finish(&service, &uri).failed, []);
+    assert_eq!(clients.finish(&uri).failed, []);
 }

@@ -84,6 +84,42 @@ fn a_volume_of_another_cluster_is_refused() {
     cluster.start_server();
 }
 
+/// A server on AArch64 marks its volume like this.
+#[test]
+fn a_volume_of_another_architecture_is_refused_before_18() {
+    let mut cluster = Cluster::nodes_only("architecture", Plan::default());
+    cluster.make_cluster();
+    let path = |cluster: &Cluster| cluster.server.pgdata.join("global/pg_control");
+    let read = |cluster: &Cluster| wal::ControlFile::parse(&fs::read(path(cluster)).unwrap()).unwrap();
+    let mark = |cluster: &Cluster| {
+        let mut control = read(cluster);
+        control.set_aarch64();
+        fs::write(path(cluster), control.to_bytes()).unwrap();
+    };
+    let is_portable = read(&cluster).facts().pg_major >= types::PgMajor::V18;
+    if is_portable {
+        mark(&cluster);
+    }
+    cluster.start_server();
+    sql::execute(
+        &mut cluster.connect(),
+        "CREATE TABLE t AS SELECT 1 AS a; CHECKPOINT",
+    );
+    cluster.burn_compute();
+    cluster.create_compute();
+    assert_eq!(read(&cluster).is_of_aarch64(), is_portable);
+    if !is_portable {
+        mark(&cluster);
+        assert_says(
+            &cluster.refused_start(),
+            &["FATAL", "is of AArch64", "wrong answers"],
+        );
+        cluster.create_compute();
+    }
+    cluster.start_server();
+    assert_eq!(sql::value(&mut cluster.connect(), "TABLE t"), "1");
+}
+
 /// The md files of a compute are a cache, in which missing pages read as zeros. A server without the library would take
 /// the holes for empty pages.
 #[test]

@@ -37,7 +37,7 @@ pub use guest::{install_emulator, prepare_guest};
 pub use kubernetes::{OPERATOR, build_operator, check_chart, install_kubernetes};
 pub use packages::{install_django, install_packages, install_tools};
 pub use postgres_source::prepare_postgres_source;
-pub use release::{extract_source, install_optimized_release, install_release};
+pub use release::{extract_source, install_optimized_release, install_release, install_released_operator};
 pub use repository::source_entries;
 pub use seaweedfs::install_seaweedfs;
 pub use single_programs::{install_pgbouncer, install_promtool};

@@ -12,18 +12,41 @@ use deployment::{
 use super::build::cargo;
 use crate::report;
 
+/// Optimizing would take several times as long as the tests.
+const UNOPTIMIZED: &[&str] = &[
+    "--config=profile.release.opt-level=0",
+    "--config=profile.release.debug=false",
+];
+
 /// Installs the release with a copy of `server`, unless it is there with this minor release of PostgreSQL.
 ///
 /// # Errors
 /// The repository lacks the commit, or the build or the installation fails.
 pub fn install_release(release: Release, server: &Binaries) -> Result<()> {
-    // Optimizing would take several times as long as the whole suite.
-    let flags = [
-        "--exclude=pg-quorum-tests",
-        "--config=profile.release.opt-level=0",
-        "--config=profile.release.debug=false",
-    ];
+    let flags = [&["--exclude=pg-quorum-tests"], UNOPTIMIZED].concat();
     build_into(&release.binaries(), release, server, "release", &flags)
+}
+
+/// Installs the last release with its operator.
+///
+/// # Errors
+/// As for [`install_release`].
+pub fn install_released_operator(server: &Binaries) -> Result<()> {
+    let release = Release::LATEST;
+    install_release(release, server)?;
+    let installed = release.installation().join("quorum-operator");
+    if installed.exists() {
+        return Ok(());
+    }
+    report::step(&format!("Building the operator of release {}", release.commit));
+    let (source, target) = (tempfile::tempdir()?, target_directory().join("releases"));
+    extract_source(release, source.path())?;
+    run(cargo(&["build", "--locked", "--release"])
+        .args(UNOPTIMIZED)
+        .args(super::OPERATOR)
+        .current_dir(source.path())
+        .env("CARGO_TARGET_DIR", &target))?;
+    run(as_root("install")?.args([target.join("release/quorum-operator"), installed]))
 }
 
 /// Installs the last release with the optimizations of the profile `dist`, and with the driver of `terabyte-store`.

@@ -43,6 +43,9 @@ pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
             setup::install_seaweedfs()?;
             setup::install_promtool()?;
             setup::install_pgbouncer()?;
+            if length != Length::Short && major == Release::MAJOR {
+                setup::install_released_operator(&Binaries::of(major))?;
+            }
             setup::build_operator("operator")
         }
         "life" => [PgMajor::V15, PgMajor::V18]

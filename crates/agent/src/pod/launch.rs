@@ -71,9 +71,24 @@ pub(super) fn read() -> Result<(Setup, StartAs, Placement)> {
         port: POSTGRES_PORT,
         log_directory: PathBuf::from("."),
         cpu_groups: None,
-        parameters: launch.parameters,
+        parameters: default_parameters()?
+            .into_iter()
+            .chain(launch.parameters)
+            .collect(),
     };
     Ok((setup, launch.role, placement))
+}
+
+/// The kubelet evicts a pod when up to 15 % of the disk is left. Some runtimes kill one that uses huge pages without a request.
+fn default_parameters() -> Result<[(String, String); 2]> {
+    const FOR_WAL_MB: u64 = 1024;
+    let disk = rustix::fs::statvfs(".").context("cannot measure the disk")?;
+    let free_mb = ((disk.f_blocks * disk.f_frsize) >> 20) / 5 + FOR_WAL_MB;
+    Ok([
+        ("huge_pages", "off".to_owned()),
+        ("pg_quorum.min_free_space", format!("{free_mb}MB")),
+    ]
+    .map(|(name, value)| (name.to_owned(), value)))
 }
 
 fn account() -> Result<String> {

@@ -219,8 +219,9 @@ impl<'a> Observer<'a> {
         self.set_warnings("disk", Vec::from_iter(self.disk_budget.warning.clone()));
         if now >= self.activities_due {
             self.activities_due = now + ACTIVITY_INTERVAL;
-            self.status
-                .update(|report| report.memory_bytes = process::memory_bytes(&self.processes()));
+            let of_pod = self.status.is_pod.then(process::working_set_bytes).flatten();
+            let bytes = of_pod.unwrap_or_else(|| process::memory_bytes(&self.processes()));
+            self.status.update(|report| report.memory_bytes = bytes);
             let policy = self.status.spec().policy;
             let mut outcome = self.activities.read_shared_state(&self.session, &policy).await;
             if policy.sleep_after_ms > 0 && self.activities.is_survey_due(&clients) {

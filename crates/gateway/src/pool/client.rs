@@ -14,6 +14,7 @@ use crate::protocol::authentication::{self, SASL, SASL_CONTINUE, SASL_FINAL};
 use crate::protocol::{NamedStatementScanner, Refusal, Startup, sqlstate};
 use crate::routes::Destination;
 use crate::scram::{self, Challenge, Keys, MECHANISM, Verifier};
+use crate::session::ending::Ending;
 use crate::session::frontend::Origin;
 use crate::session::relay::relay;
 use crate::session::stream::{self, Stream};
@@ -215,19 +216,21 @@ async fn converse(
     let process = pooler.pgbouncer.get().expect("the client is connected to it");
     let mut note_key = gateway.cancel_keys.watch(process.address());
     let (mut scanner, mut has_named_statement) = (NamedStatementScanner::default(), false);
+    let ending = Ending::new(gateway);
     let admit = |bytes: &[u8]| {
         has_named_statement = !process.has_prepared_statements && scanner.finds(bytes);
-        !has_named_statement
+        !has_named_statement && ending.admit()
     };
     let mut is_between_messages = true;
     let observe = |bytes: &[u8]| {
         note_key(bytes);
+        ending.observe(bytes);
         is_between_messages = bytes.split_last().is_some_and(|(_, rest)| rest.ends_with(&READY));
     };
     let mut end = pool.end.subscribe();
     let mut error = tokio::select! {
         biased;
-        () = relay(&mut client, &mut pgbouncer, admit, observe) => None,
+        () = relay(&mut client, &mut pgbouncer, admit, observe) => ending.error(),
         error = end.wait_for(Option::is_some) => error.ok().and_then(|error| error.clone()),
     };
     drop(pgbouncer);

@@ -3,6 +3,7 @@
 
 mod backend;
 pub mod cancel;
+pub mod ending;
 pub mod frontend;
 pub mod hold;
 mod pool_login;

@@ -8,6 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::ending::Ending;
 use super::frontend::{self, Opening, Origin};
 use super::hold::{self, Placement};
 use super::relay::relay;
@@ -138,9 +139,16 @@ pub async fn converse(
     .await??;
     drop(backend.greeting);
     // A task of its own, so that a message polls nothing else.
-    let mut to_server = backend.stream;
+    let (mut to_server, ending) = (backend.stream, Ending::new(gateway));
     let mut copying = tokio::spawn(async move {
-        relay(&mut client, &mut to_server, |_| true, note_key).await;
+        let observe = |bytes: &[u8]| {
+            note_key(bytes);
+            ending.observe(bytes);
+        };
+        relay(&mut client, &mut to_server, |_| ending.admit(), observe).await;
+        if let Some(error) = ending.error() {
+            return drop(close(client, &error).await);
+        }
         drop(client.shutdown().await);
     });
     tokio::select! {

@@ -1,6 +1,7 @@
 //! The state that all sessions share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use super::CancelKeys;
 use crate::databases::Databases;
@@ -25,4 +26,6 @@ pub struct Gateway {
     pub half_open: HalfOpen,
     pub connections: Count,
     pub counters: Counters,
+    /// Whether no session may begin another transaction.
+    pub is_ending: Arc<AtomicBool>,
 }

@@ -33,6 +33,12 @@ pub struct Options {
     /// The image that the storage nodes must run before computes are replaced
     #[arg(long, env = "QUORUM_OPERATOR_NODE_IMAGE", value_name = "IMAGE")]
     pub node_image: String,
+    /// Empty all nodes but the first N of each zone, so that they can be removed
+    #[arg(long, env = "QUORUM_OPERATOR_KEPT_NODES_PER_ZONE", value_name = "N", value_parser = clap::value_parser!(u32).range(2..))]
+    pub kept_nodes_per_zone: Option<u32>,
+    /// The size to which the nodes' claims are enlarged, such as 200Gi
+    #[arg(long, env = "QUORUM_OPERATOR_NODE_DISK", value_name = "QUANTITY")]
+    pub node_disk: Option<String>,
     /// The name at which gateways reach the API, for its certificate
     #[arg(long, env = "QUORUM_OPERATOR_API_HOST", value_name = "HOST")]
     pub api_host: String,
@@ -65,7 +71,7 @@ impl Cluster {
         let claims = Api::namespaced(client.clone(), namespace);
         let loading = timeout(SECRETS_TIMEOUT, keys::load_or_create(&secrets, &claims, data_dir));
         let keys = loading.await.context("the API server does not answer")??;
-        let (directory, image) = (data_dir.join("pki"), options.node_image.clone());
+        let directory = data_dir.join("pki");
         keys::unpack(&keys, &directory)?;
         let mut certificates = Certificates {
             options,
@@ -77,7 +83,12 @@ impl Cluster {
             .renew_own()
             .with_context(|| format!("cannot use the Secret {KEYS_SECRET}"))?;
         Ok(Cluster {
-            nodes: Nodes::new(client, namespace, certificates.observer()?, image),
+            nodes: Nodes::new(
+                client,
+                namespace,
+                certificates.observer()?,
+                certificates.options.clone(),
+            ),
             secrets,
             certificates,
         })

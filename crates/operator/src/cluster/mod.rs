@@ -6,11 +6,15 @@
 //! * `api_tokens`: the API's further tokens, in a Secret
 //! * `objects`: the chart's names and labels
 //! * `nodes`: observes the storage nodes' pods, and carries out the steps
+//! * `disruptions`: the nodes' readiness gates and their disruption budget
+//! * `capacity`: empties nodes for their removal, and enlarges claims
 //! * `votes`: whether a node's copies vote
 //! * `rollout`: which pod to replace next; no I/O
 
 mod api_tokens;
+mod capacity;
 mod certificates;
+mod disruptions;
 mod handle;
 mod keys;
 mod nodes;

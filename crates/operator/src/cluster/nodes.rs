@@ -1,22 +1,24 @@
 //! Observes the storage nodes' pods and claims, and carries out the steps of `rollout`.
 //!
 //! Each round reads from the API server: a cache might still show a pod that the last round has evicted. Each change names the UID
-//! that was read. While all pods are up to date and ready, a round neither writes nor asks the nodes.
+//! that was read. While all pods are up to date and ready, a round writes nothing.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use client::ClientConfig;
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::Options;
 use super::objects::{IMAGE_ANNOTATION, USED_ANNOTATION, VOTES_CONDITION, claim_name, of_nodes, pod_name};
 use super::rollout::{Node, Step, next_step};
 use super::votes::Votes;
@@ -30,37 +32,47 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(90);
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Nodes {
-    sets: Api<StatefulSet>,
-    pods: Api<Pod>,
-    claims: Api<PersistentVolumeClaim>,
-    config: ClientConfig,
-    image: String,
+    pub(super) sets: Api<StatefulSet>,
+    pub(super) pods: Api<Pod>,
+    pub(super) claims: Api<PersistentVolumeClaim>,
+    pub(super) budgets: Api<PodDisruptionBudget>,
+    pub(super) deployments: Api<Deployment>,
+    pub(super) config: ClientConfig,
+    pub(super) options: Options,
+    /// The nodes that have a problem although their gate is open.
+    pub(super) troubled_since: BTreeMap<String, Instant>,
+    /// The last line about each topic.
+    logged: BTreeMap<&'static str, Option<String>>,
     pub are_current: watch::Sender<bool>,
 }
 
 /// The objects of one round, by their names.
-struct Observed {
+pub(super) struct Observed {
+    pub sets: Vec<StatefulSet>,
     /// The StatefulSets' newest revisions.
     revisions: Vec<String>,
     /// Without those that are being deleted.
-    pods: BTreeMap<String, Pod>,
-    claims: BTreeMap<String, PersistentVolumeClaim>,
+    pub pods: BTreeMap<String, Pod>,
+    pub claims: BTreeMap<String, PersistentVolumeClaim>,
 }
 
 impl Nodes {
-    pub fn new(client: Client, namespace: &str, config: ClientConfig, image: String) -> Nodes {
+    pub fn new(client: Client, namespace: &str, config: ClientConfig, options: Options) -> Nodes {
         Nodes {
             sets: Api::namespaced(client.clone(), namespace),
             pods: Api::namespaced(client.clone(), namespace),
+            budgets: Api::namespaced(client.clone(), namespace),
+            deployments: Api::namespaced(client.clone(), namespace),
             claims: Api::namespaced(client, namespace),
             config,
-            image,
+            options,
+            troubled_since: BTreeMap::new(),
+            logged: BTreeMap::new(),
             are_current: watch::Sender::new(false),
         }
     }
 
-    pub async fn run(self) -> Infallible {
-        let mut logged = String::new();
+    pub async fn run(mut self) -> Infallible {
         loop {
             let outcome = timeout(ROUND_TIMEOUT, self.round())
                 .await
@@ -70,31 +82,48 @@ impl Nodes {
             let is_done = activity.is_none();
             self.are_current
                 .send_if_modified(|was_done| std::mem::replace(was_done, is_done) != is_done);
-            let activity = activity.unwrap_or_else(|| "all are up to date and ready".to_owned());
-            if activity != logged {
-                tracing::info!("storage nodes: {activity}");
-                logged = activity;
-            }
-            sleep(if is_done { IDLE_PAUSE } else { BUSY_PAUSE }).await;
+            self.log(
+                "rollout",
+                activity.or_else(|| Some("all are up to date and ready".to_owned())),
+            );
+            sleep(if is_done && self.troubled_since.is_empty() {
+                IDLE_PAUSE
+            } else {
+                BUSY_PAUSE
+            })
+            .await;
+        }
+    }
+
+    fn log(&mut self, topic: &'static str, line: Option<String>) {
+        if self.logged.insert(topic, line.clone()).flatten() != line
+            && let Some(line) = line
+        {
+            tracing::info!("storage nodes: {line}");
         }
     }
 
     /// Returns a description of the step, or `None` if nothing remains to be done.
-    async fn round(&self) -> Result<Option<String>> {
+    async fn round(&mut self) -> Result<Option<String>> {
         let observed = self.observe().await?;
         self.mark_claims(&observed).await?;
+        let votes = Votes::survey(&self.config, |name| observed.has_disk(name)).await?;
         let mut names = Vec::from_iter(self.config.nodes.iter().map(|address| pod_name(address)));
-        if names.iter().all(|name| observed.is_settled(name)) {
-            return Ok(None);
-        }
-        let votes = Votes::survey(&self.config).await?;
         // A member may be on a node that has been removed from the chart.
         names.extend(votes.problems.keys().map(String::as_str));
         names.sort_unstable();
         names.dedup();
         let nodes = Vec::from_iter(names.iter().map(|name| observed.node(name, &votes)));
-        for node in nodes.iter().filter(|node| node.problem.is_none()) {
-            self.pass_gate(&observed.pods[&node.name]).await?;
+        self.guard(&nodes, &observed).await?;
+        let removal = self.prepare_removal(&votes, &observed).await;
+        self.log(
+            "removal",
+            removal.unwrap_or_else(|error| Some(format!("{error:#}"))),
+        );
+        let enlargement = self.enlarge_claims(&observed).await;
+        self.log("claims", enlargement.err().map(|error| format!("{error:#}")));
+        if nodes.iter().all(|node| observed.is_settled(&node.name)) {
+            return Ok(None);
         }
         self.carry_out(next_step(&nodes), &observed).await
     }
@@ -120,6 +149,7 @@ impl Nodes {
             revisions: sets.iter().map(|set| self.revision(set)).collect::<Result<_>>()?,
             pods: by_name(pods.items),
             claims: by_name(claims.items),
+            sets: sets.items,
         })
     }
 
@@ -127,9 +157,9 @@ impl Nodes {
     fn revision(&self, set: &StatefulSet) -> Result<String> {
         let name = set.name_any();
         ensure!(
-            set.annotations().get(IMAGE_ANNOTATION) == Some(&self.image),
+            set.annotations().get(IMAGE_ANNOTATION) == Some(&self.options.node_image),
             "the StatefulSet {name} does not have the image {}",
-            self.image
+            self.options.node_image
         );
         let status = set
             .status
@@ -156,19 +186,6 @@ impl Nodes {
                     .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
                     .await?;
             }
-        }
-        Ok(())
-    }
-
-    async fn pass_gate(&self, pod: &Pod) -> Result<()> {
-        if !has_condition(pod, VOTES_CONDITION) {
-            let patch = json!({
-                "metadata": {"uid": pod.uid()},
-                "status": {"conditions": [{"type": VOTES_CONDITION, "status": "True"}]},
-            });
-            self.pods
-                .patch_status(&pod.name_any(), &PatchParams::default(), &Patch::Strategic(patch))
-                .await?;
         }
         Ok(())
     }
@@ -211,6 +228,11 @@ impl Nodes {
 }
 
 impl Observed {
+    pub fn has_disk(&self, name: &str) -> bool {
+        let claim = self.claims.get(&claim_name(name));
+        claim.is_some_and(|it| it.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some()))
+    }
+
     fn is_settled(&self, name: &str) -> bool {
         self.pods.get(name).is_some_and(|pod| {
             !self.is_outdated(pod) && has_condition(pod, "Ready") && has_condition(pod, VOTES_CONDITION)
@@ -235,6 +257,7 @@ impl Observed {
             is_down: pod
                 .is_none_or(|pod| votes.silent.contains(name) && !has_condition(pod, "ContainersReady")),
             is_claim_lost: phase == Some("Lost"),
+            is_absent_spare: votes.spares.contains(name) && (pod.is_none() || votes.silent.contains(name)),
             problem: match pod {
                 Some(_) => votes.problems.get(name).cloned(),
                 None => Some("its pod is missing or being deleted".to_owned()),
@@ -243,7 +266,7 @@ impl Observed {
     }
 }
 
-fn has_condition(pod: &Pod, name: &str) -> bool {
+pub(super) fn has_condition(pod: &Pod, name: &str) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| &status.conditions).flatten();
     conditions.any(|condition| condition.type_ == name && condition.status == "True")
 }

@@ -12,12 +12,21 @@ pub const GATEWAY_SECRET: &str = "pg-quorum-gateway";
 pub const ADMIN_SECRET: &str = "pg-quorum-admin";
 pub const TOKENS_SECRET: &str = "pg-quorum-api-tokens";
 
-/// The readiness gate of a node's pod, which keeps the disruption budget used up until the node has caught up.
+/// The readiness gate of a node's pod, which keeps the disruption budget used up while the node does not fully vote.
 pub const VOTES_CONDITION: &str = "pg-quorum.internal/votes";
 /// An annotation of the StatefulSets. Admission controllers may rewrite the image in their templates.
 pub const IMAGE_ANNOTATION: &str = "pg-quorum.internal/image";
 /// An annotation of the claims that may have data, which new keys could not serve.
 pub const USED_ANNOTATION: &str = "pg-quorum.internal/used";
+
+/// An annotation with the number of nodes for each zone that suffices. The chart refuses to remove nodes without it.
+pub const SUFFICIENT_ANNOTATION: &str = "pg-quorum.internal/sufficient-nodes";
+/// An annotation of the claims whose nodes the operator has drained. It leaves an administrator's drain alone.
+pub const DRAINED_ANNOTATION: &str = "pg-quorum.internal/drained";
+pub const OPERATOR_DEPLOYMENT: &str = "pg-quorum-operator";
+pub const NODE_BUDGET: &str = "pg-quorum-storage";
+/// The chart of 0.2.0 has this one, and `kubectl apply` leaves it behind. A pod with two budgets cannot be evicted.
+pub const FORMER_NODE_BUDGET: &str = "pg-quorum-nodes";
 
 /// The content of a Secret.
 pub type Entries = BTreeMap<String, ByteString>;

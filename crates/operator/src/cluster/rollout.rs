@@ -1,6 +1,6 @@
 //! Decides which storage node to replace next.
 //!
-//! Invariant: a node that works is stopped only while all nodes vote, for every volume, and every share has its three zones.
+//! Invariant: a node that works is stopped only while all nodes but absent spares vote, for every volume, and every share has its three zones.
 
 /// A storage node and its pod.
 #[derive(Clone, Debug)]
@@ -12,6 +12,8 @@ pub struct Node {
     pub is_down: bool,
     /// Whether the persistent volume of its claim no longer exists.
     pub is_claim_lost: bool,
+    /// Whether it does not answer, and no volume has a member on it.
+    pub is_absent_spare: bool,
     /// The reason why it does not fully vote.
     pub problem: Option<String>,
 }
@@ -35,7 +37,12 @@ pub enum Step<'a> {
 pub const MAX_MISSING: usize = 2;
 
 pub fn next_step(nodes: &[Node]) -> Step<'_> {
-    let troubled = Vec::from_iter(nodes.iter().filter(|node| node.problem.is_some()));
+    let counted = || {
+        nodes
+            .iter()
+            .filter(|node| !node.is_absent_spare || node.is_outdated)
+    };
+    let troubled = Vec::from_iter(counted().filter(|node| node.problem.is_some()));
     // Without a quorum nothing would heal, and an administrator may be binding the volumes again.
     if troubled.len() <= MAX_MISSING
         && let Some(node) = nodes.iter().find(|node| node.is_down && node.is_claim_lost)
@@ -43,7 +50,7 @@ pub fn next_step(nodes: &[Node]) -> Step<'_> {
         return Step::DeleteClaim(&node.name);
     }
     // This undoes a template that does not start. If an updated node is down, the new template may be the bad one.
-    let down = Vec::from_iter(nodes.iter().filter(|node| node.is_down));
+    let down = Vec::from_iter(counted().filter(|node| node.is_down));
     if let Some(node) = down.first()
         && down.iter().all(|node| node.is_outdated)
     {
@@ -67,12 +74,13 @@ pub fn next_step(nodes: &[Node]) -> Step<'_> {
 mod tests {
     use super::*;
 
-    /// A letter for each node: it votes, is behind, is down, or has lost its claim. Capitals are up to date.
+    /// A letter for each node: it votes, is behind, is down, has lost its claim, or is an absent spare. Capitals are up to date.
     fn nodes(letters: &str) -> Vec<Node> {
         let node = |(index, letter): (usize, char)| Node {
             name: index.to_string(),
             is_outdated: letter.is_lowercase(),
-            is_down: "dDlL".contains(letter),
+            is_down: "dDlLsS".contains(letter),
+            is_absent_spare: "sS".contains(letter),
             is_claim_lost: "lL".contains(letter),
             problem: (!"vV".contains(letter)).then(String::new),
         };
@@ -92,6 +100,8 @@ mod tests {
         assert_eq!(next_step(&nodes("Vvvvvv")), Step::Evict("1"));
         assert_eq!(next_step(&nodes("VVVVVB")), wait("5"));
         assert_eq!(next_step(&nodes("VVVVVV")), Step::Done);
+        assert_eq!(next_step(&nodes("VvvvvvSSS")), Step::Evict("1"));
+        assert_eq!(next_step(&nodes("VVVVVVSSs")), Step::Delete("8"));
     }
 
     #[test]

@@ -23,10 +23,15 @@ pub struct Votes {
     pub silent: BTreeSet<String>,
     /// The first reason why a node does not fully vote.
     pub problems: BTreeMap<String, String>,
+    /// The nodes on which no volume has a member. It is empty if too few nodes answer to tell.
+    pub spares: BTreeSet<String>,
+    pub draining: BTreeSet<String>,
+    pub with_segments: BTreeSet<String>,
 }
 
 impl Votes {
-    pub async fn survey(config: &ClientConfig) -> Result<Votes> {
+    /// A node that has no disk yet cannot hide a volume.
+    pub async fn survey(config: &ClientConfig, has_disk: impl Fn(&str) -> bool) -> Result<Votes> {
         let announced = join_all(
             config
                 .nodes
@@ -37,18 +42,31 @@ impl Votes {
         Ok(Votes::count(
             &reports?,
             &announced.into_iter().flatten().flatten().collect(),
+            has_disk,
         ))
     }
 
-    fn count(reports: &[NodeReport], announced: &BTreeSet<(String, VolumeId)>) -> Votes {
+    fn count(
+        reports: &[NodeReport],
+        announced: &BTreeSet<(String, VolumeId)>,
+        has_disk: impl Fn(&str) -> bool,
+    ) -> Votes {
         let mut votes = Votes::default();
         for report in reports {
             if let Err(error) = &report.outcome {
                 votes.silent.insert(pod_name(&report.address).to_owned());
                 votes.note(pod_name(&report.address), format!("it {error}"));
             }
+            let name = || pod_name(&report.address).to_owned();
+            votes
+                .draining
+                .extend(report.status().is_some_and(|it| it.is_draining).then(name));
+            votes
+                .with_segments
+                .extend((!VolumeList::of(std::slice::from_ref(report)).0.is_empty()).then(name));
         }
-        if votes.silent.len() > MAX_MISSING {
+        let hidden = votes.silent.iter().filter(|name| has_disk(name)).count();
+        if hidden > MAX_MISSING {
             for report in reports {
                 votes.note(
                     pod_name(&report.address),
@@ -57,18 +75,24 @@ impl Votes {
             }
             return votes;
         }
+        votes.spares = reports
+            .iter()
+            .map(|report| pod_name(&report.address).to_owned())
+            .collect();
         for listed in VolumeList::of(reports).0 {
             let Some(located) = LocatedVolume::among(reports, listed.volume) else {
                 continue;
             };
             // Neither an interrupted creation nor the remains of a deletion would ever get six copies.
             if located.members().all(|(_, status)| status.base.is_none())
-                || located.members().count() + votes.silent.len() <= MAX_MISSING
+                || located.members().count() + hidden <= MAX_MISSING
             {
                 continue;
             }
             for member in located.membership.all_members() {
-                let is_announced = announced.contains(&(member.node.0.clone(), listed.volume));
+                votes.spares.remove(&member.node.0);
+                let is_announced = announced.contains(&(member.node.0.clone(), listed.volume))
+                    || has_relay(&located, member);
                 if let Some(problem) = problem(&located, member, is_announced) {
                     votes.note(&member.node.0, format!("its copy of volume {listed} {problem}"));
                 }
@@ -132,6 +156,15 @@ fn problem(located: &LocatedVolume, member: &SegmentMember, is_announced: bool) 
     } else {
         None
     }
+}
+
+/// A follower's relay takes the place of a writer, and leaves reports instead of announcing itself.
+fn has_relay(located: &LocatedVolume, member: &SegmentMember) -> bool {
+    let mut listings = located
+        .status(member.segment)
+        .into_iter()
+        .flat_map(|it| &it.followers);
+    listings.any(|it| it.report.volume == located.volume && it.is_current())
 }
 
 fn has_writer(located: &LocatedVolume) -> bool {

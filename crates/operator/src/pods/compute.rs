@@ -135,6 +135,11 @@ impl Compute {
             .is_some_and(|setup| manifests.is_outdated(&seen.pod, &setup.spec, has_started))
     }
 
+    /// Returns `None` until the supervisor has configured it.
+    pub fn needs_replicas(&self) -> Option<bool> {
+        Some(self.seen.lock().setup.as_ref()?.spec.policy.replicas.min > 0)
+    }
+
     pub fn defers_replacement(&self) -> bool {
         self.seen
             .lock()

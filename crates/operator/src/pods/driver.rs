@@ -25,6 +25,7 @@ use types::{PgMajor, VolumeId};
 
 use super::Options;
 use super::agents::Agents;
+use super::budgets::Budgets;
 use super::compute::Compute;
 use super::inventory::Inventory;
 use super::manifest::{Manifests, SELECTOR};
@@ -50,6 +51,7 @@ pub struct Pods {
     inventory: Arc<Mutex<Inventory>>,
     nodes_are_current: watch::Receiver<bool>,
     turns: Mutex<Turns>,
+    budgets: Budgets,
     silent_machines: Mutex<BTreeMap<String, Instant>>,
     kept_logs: Mutex<BTreeMap<VolumeId, Vec<String>>>,
 }
@@ -94,6 +96,7 @@ impl Pods {
             inventory: Arc::default(),
             nodes_are_current,
             turns: Mutex::default(),
+            budgets: Budgets::default(),
             silent_machines: Mutex::default(),
             kept_logs: Mutex::default(),
         };
@@ -199,6 +202,8 @@ impl Driver for Pods {
             .map(|compute| self.report(compute));
         let mut reports = BTreeMap::from_iter(join_all(reports).await);
         self.pace_replacement(volume, &mut reports);
+        let wanted = self.computes_of(volume).iter().find_map(|it| it.needs_replicas());
+        self.budgets.ensure(&self.api, volume, wanted);
         reports
     }
 
@@ -206,6 +211,11 @@ impl Driver for Pods {
         self.computes_of(volume)
             .iter()
             .any(|it| it.is_outdated(&self.manifests))
+    }
+
+    fn is_evicted(&self, volume: VolumeId, slot: Slot) -> bool {
+        self.compute(volume, slot)
+            .is_ok_and(|it| it.pod().metadata.deletion_timestamp.is_some())
     }
 
     async fn start(&self, slot: Slot, spec: &Spec, role: StartAs) -> Result<(), Problem> {
@@ -219,7 +229,7 @@ impl Driver for Pods {
         }
         let pod = self
             .manifests
-            .pod(slot, spec, role, &self.machines_to_avoid())
+            .pod(slot, setup, role, &self.machines_to_avoid())
             .map_err(Problem::unavailable)?;
         let files = self.agents.secret_files(setup).map_err(Problem::unavailable)?;
         let created = self.api.create(pod, spec.volume, files).await?;
@@ -329,6 +339,8 @@ impl Driver for Pods {
         }
         self.kept_logs.lock().remove(&volume);
         self.turns.lock().release(volume);
+        self.budgets.ensure(&self.api, volume, None);
+        self.api.set_budget(volume, false).await?;
         self.api.delete_secret(volume).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use agent::messages::{Spec, StartAs};
+use agent::messages::{Setup, Spec, StartAs};
 use agent::pod::launch::{
     ADDRESS_VARIABLE, AGENT_PORT, LAUNCH_VARIABLE, Launch, POSTGRES_PORT, SECRET_DIRECTORY, UID_VARIABLE,
 };
@@ -21,14 +21,16 @@ use super::sizing::Resources;
 pub const CONTAINER: &str = "postgres";
 pub const SELECTOR: &str = "app.kubernetes.io/name=pg-quorum,app.kubernetes.io/component=compute";
 const DATABASE_LABEL: &str = "pg-quorum.internal/database";
-const VOLUME_LABEL: &str = "pg-quorum.internal/volume";
+pub const VOLUME_LABEL: &str = "pg-quorum.internal/volume";
 const SLOT_LABEL: &str = "pg-quorum.internal/slot";
 /// Digests of a pod's inputs. The pod itself cannot be compared, because admission controllers change it.
 const REVISION_ANNOTATION: &str = "pg-quorum.internal/revision";
 const SIZE_ANNOTATION: &str = "pg-quorum.internal/size";
 const HOME: &str = "/var/lib/pg-quorum";
 const USER: u32 = 999;
-/// For a handover and a shutdown.
+/// What a compute needs beside its cache.
+const WAL_BYTES: u64 = 1 << 30;
+/// For the start of a successor, a handover and a shutdown.
 const GRACE_PERIOD_S: u32 = 90;
 
 pub fn secret_name(volume: VolumeId) -> String {
@@ -72,7 +74,8 @@ impl Manifests {
             shared: fingerprint(&json!([
                 template,
                 options.compute_parameter,
-                options.compute_cpu_limit
+                options.compute_cpu_limit,
+                options.compute_any_user
             ])),
             options,
             template,
@@ -101,8 +104,8 @@ impl Manifests {
     }
 
     /// Returns a pod that avoids the `silent_machines` if it can. The scheduler needs most of a minute to notice a dead one.
-    pub fn pod(&self, slot: Slot, spec: &Spec, role: StartAs, silent_machines: &[String]) -> Result<Pod> {
-        let mut merged: PodTemplateSpec = from_value(defaults(spec.volume))?;
+    pub fn pod(&self, slot: Slot, setup: &Setup, role: StartAs, silent_machines: &[String]) -> Result<Pod> {
+        let (spec, mut merged) = (&setup.spec, self.defaults(setup)?);
         merged.merge_from(self.template.clone());
         merged.merge_from(from_value(self.essentials(slot, spec, role)?)?);
         let mut pod = merged.spec.unwrap_or_default();
@@ -125,6 +128,31 @@ impl Manifests {
             spec: Some(pod),
             status: None,
         })
+    }
+
+    /// A volume of the template replaces that of the same name, because it may be of another type.
+    fn defaults(&self, setup: &Setup) -> Result<PodTemplateSpec> {
+        let mut pod = defaults(setup.spec.volume);
+        let own = || self.template.spec.iter().flat_map(|spec| &spec.volumes).flatten();
+        let volumes = pod["spec"]["volumes"].as_array_mut().expect("a list");
+        volumes.retain(|volume| own().all(|other| volume["name"] != other.name));
+        if own().all(|volume| volume.name != "home" || volume.empty_dir.is_some()) {
+            let limit = self
+                .options
+                .compute_parameter
+                .iter()
+                .rfind(|(name, _)| name == "pg_quorum.cache_size");
+            let limit = limit
+                .and_then(|(_, value)| value.parse::<input::Size>().ok())
+                .filter(|size| size.0 > 0);
+            let megabytes = (setup.size_bytes.min(limit.map_or(u64::MAX, |size| size.0)) + WAL_BYTES) >> 20;
+            pod["spec"]["containers"][0]["resources"]["requests"]["ephemeral-storage"] =
+                format!("{megabytes}Mi").into();
+        }
+        for field in ["runAsUser", "runAsGroup", "fsGroup"] {
+            pod["spec"]["securityContext"][field] = (!self.options.compute_any_user).then_some(USER).into();
+        }
+        Ok(from_value(pod)?)
     }
 
     fn essentials(&self, slot: Slot, spec: &Spec, role: StartAs) -> Result<Value> {
@@ -205,9 +233,6 @@ fn defaults(volume: VolumeId) -> Value {
         "terminationGracePeriodSeconds": GRACE_PERIOD_S,
         "securityContext": {
             "runAsNonRoot": true,
-            "runAsUser": USER,
-            "runAsGroup": USER,
-            "fsGroup": USER,
             "seccompProfile": { "type": "RuntimeDefault" },
         },
         // Unlike a spread constraint, this also works on machines without a zone.

@@ -8,11 +8,13 @@
 //! * `manifest`: the description of a new pod
 //! * `sizing`: requests that follow use
 //! * `agents`: certificates for agents, and connections to them
+//! * `budgets`: a disruption budget for each database that has replicas
 //! * `requests`: requests to the API server
 //! * `turns`: limits how many databases replace their computes at a time
 //! * `options`: the flags
 
 mod agents;
+mod budgets;
 mod compute;
 mod driver;
 mod inventory;
@@ -27,3 +29,4 @@ mod turns;
 
 pub use driver::Pods;
 pub use options::Options;
+pub use sizing::parse_quantity;

@@ -33,6 +33,9 @@ pub struct Options {
     /// Make each database's maximum of CPU a limit. A throttled writer may lose its lease
     #[arg(long, env = "QUORUM_OPERATOR_COMPUTE_CPU_LIMIT")]
     pub compute_cpu_limit: bool,
+    /// Leave the pods' user and groups to the cluster
+    #[arg(long, env = "QUORUM_OPERATOR_COMPUTE_ANY_USER")]
+    pub compute_any_user: bool,
     /// How often the requests of a pod follow its use; with 0, pods are never resized
     #[arg(
         long,

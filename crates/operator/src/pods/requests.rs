@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use api::Problem;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::json;
 use types::VolumeId;
 
-use super::manifest::{CONTAINER, secret_name};
+use super::manifest::{CONTAINER, VOLUME_LABEL, secret_name};
 use super::sizing::Resources;
-
-const FIELD_MANAGER: &str = "quorum-operator";
+use crate::request::FIELD_MANAGER;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Deletion {
@@ -27,6 +27,7 @@ pub enum Deletion {
 pub struct ApiServer {
     pub pods: Api<Pod>,
     secrets: Api<Secret>,
+    budgets: Api<PodDisruptionBudget>,
     config_maps: Api<ConfigMap>,
     owner: String,
 }
@@ -41,6 +42,7 @@ impl ApiServer {
         ApiServer {
             pods: Api::namespaced(client.clone(), namespace),
             secrets: Api::namespaced(client.clone(), namespace),
+            budgets: Api::namespaced(client.clone(), namespace),
             config_maps: Api::namespaced(client, namespace),
             owner,
         }
@@ -109,6 +111,36 @@ impl ApiServer {
         )
         .await
         .map(drop)
+    }
+
+    /// The budget has the name of the Secret.
+    pub async fn set_budget(&self, volume: VolumeId, is_wanted: bool) -> Result<(), Problem> {
+        let (name, action) = (secret_name(volume), "write the computes' disruption budget");
+        match (attempt(action, self.budgets.get_opt(&name)).await?, is_wanted) {
+            (Some(_), false) => attempt(action, self.budgets.delete_opt(&name, &DeleteParams::default()))
+                .await
+                .map(drop),
+            (None, true) => {
+                let budget = Patch::Apply(json!({
+                    "apiVersion": "policy/v1",
+                    "kind": "PodDisruptionBudget",
+                    "metadata": { "name": name, "ownerReferences": [self.owner().await?.owner_ref(&())] },
+                    "spec": {
+                        "minAvailable": 1,
+                        "unhealthyPodEvictionPolicy": "AlwaysAllow",
+                        "selector": { "matchLabels": { VOLUME_LABEL: volume.to_string() } },
+                    },
+                }));
+                attempt(
+                    action,
+                    self.budgets
+                        .patch(&name, &PatchParams::apply(FIELD_MANAGER).force(), &budget),
+                )
+                .await
+                .map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     pub async fn resize(&self, pod: &Pod, resources: Resources) -> Result<(), Problem> {

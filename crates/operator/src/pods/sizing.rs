@@ -62,7 +62,8 @@ impl Resources {
             .iter()
             .find(|container| container.name == CONTAINER)?;
         let resources = container.resources.as_ref()?;
-        let amount = |list: &Option<BTreeMap<String, Quantity>>, name| parse(&list.as_ref()?.get(name)?.0);
+        let amount =
+            |list: &Option<BTreeMap<String, Quantity>>, name| parse_quantity(&list.as_ref()?.get(name)?.0);
         Some(Resources {
             millicores: millicores(amount(&resources.requests, "cpu")?),
             millicores_limit: amount(&resources.limits, "cpu").map(millicores),
@@ -106,7 +107,7 @@ impl Resources {
 }
 
 /// Parses a quantity, which the API server returns in the largest unit that fits.
-fn parse(quantity: &str) -> Option<f64> {
+pub fn parse_quantity(quantity: &str) -> Option<f64> {
     let number = quantity.trim_end_matches(char::is_alphabetic);
     let unit = &quantity[number.len()..];
     let power = |units: [&str; 6]| {

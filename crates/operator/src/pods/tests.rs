@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use agent::messages::{Credentials, Phase, Report, Spec, StartAs};
+use agent::messages::{Credentials, Phase, Report, Setup, Spec, StartAs};
 use agent::pod::launch::{AGENT_PORT, AUTHORITY_FILE, Launch, PAIR_FILE};
 use agent::pod::wire::{Envelope, receive, send};
 use agent::protocol::{Reply, Request};
@@ -61,7 +61,7 @@ fn manifests(flags: &[&str]) -> anyhow::Result<Manifests> {
 fn pod(uid: &str, status: Value) -> Pod {
     let mut pod = manifests(&[])
         .unwrap()
-        .pod(1, &spec(), StartAs::Writer, &[])
+        .pod(1, &spec().into(), StartAs::Writer, &[])
         .unwrap();
     (pod.metadata.uid, pod.status) = (Some(uid.to_owned()), from_value(status).unwrap());
     pod
@@ -87,7 +87,7 @@ fn a_template_adds_to_a_pod_but_cannot_change_its_identity() {
     let pod = json!(
         manifests(&flags)
             .unwrap()
-            .pod(1, &spec(), StartAs::Writer, &[])
+            .pod(1, &spec().into(), StartAs::Writer, &[])
             .unwrap()
     );
     let (labels, container) = (&pod["metadata"]["labels"], &pod["spec"]["containers"][0]);
@@ -100,6 +100,46 @@ fn a_template_adds_to_a_pod_but_cannot_change_its_identity() {
     assert!(!pod.to_string().contains("TOP-SECRET") && !pod.to_string().contains('$'));
     let launch: Launch = serde_json::from_str(container["env"][1]["value"].as_str().unwrap()).unwrap();
     assert_eq!(launch.parameters["a.b"], "$(HOME), 'x'");
+}
+
+#[test]
+fn a_pod_requests_the_disk_for_its_cache_unless_the_template_has_a_volume() {
+    let pod = |flags: &[&str], gigabytes: u64| {
+        let setup = Setup {
+            size_bytes: gigabytes << 30,
+            ..spec().into()
+        };
+        json!(
+            manifests(flags)
+                .unwrap()
+                .pod(1, &setup, StartAs::Writer, &[])
+                .unwrap()
+                .spec
+        )
+    };
+    let request = |pod: &Value| pod["containers"][0]["resources"]["requests"]["ephemeral-storage"].clone();
+    let limit = ["--compute-parameter=pg_quorum.cache_size=10GB"];
+    assert_eq!(
+        [2, 1024].map(|size| request(&pod(&limit, size))),
+        ["3072Mi", "11264Mi"]
+    );
+
+    let home = json!({ "name": "home", "ephemeral": {} });
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    write!(file, "{}", json!({ "spec": { "volumes": [home] } })).unwrap();
+    let own = pod(
+        &[
+            "--compute-any-user",
+            "--compute-template",
+            file.path().to_str().unwrap(),
+        ],
+        2,
+    );
+    assert!(
+        own["volumes"].as_array().unwrap().contains(&home) && request(&own).is_null(),
+        "{own}"
+    );
+    assert!(!own["securityContext"].to_string().contains("999"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Makes one database match its resource. The caller has the name's turn.
 
 use api::{Branch, Create, DatabaseName, Policy, Problem};
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use supervisor::record::{Binding, Record, Stage};
@@ -90,6 +91,13 @@ impl Reconciler {
     /// Applies a resource that [`Reconciler::current`] has returned.
     pub(super) async fn apply(&self, name: &DatabaseName, resource: &Database) -> Result<(), Problem> {
         let (spec, policy) = (&resource.spec, resource.spec.policy()?);
+        let expiry = resource
+            .status
+            .as_ref()
+            .and_then(|status| status.expires_at.as_ref());
+        if self.record(name).is_none() && expiry.is_some_and(|at| at.0 <= Timestamp::now()) {
+            return self.remove(resource).await;
+        }
         self.create_by_operation(name, resource, &policy).await?;
         match self.record(name) {
             None => self.create(name, resource, policy).await?,
@@ -109,7 +117,7 @@ impl Reconciler {
                 self.service.resume_creation(name).await?;
             }
         }
-        self.apply_lifecycle(name, spec).await?;
+        let refusal = self.apply_lifecycle(name, spec).await?;
         if let Some(quota_bytes) = spec.quota_bytes()? {
             self.service.ensure_quota(name, quota_bytes).await?;
         }
@@ -126,6 +134,7 @@ impl Reconciler {
             self.service.ensure_shares(name, wanted).await?;
         }
         self.apply_operations(name, spec).await?;
+        refusal.map_or(Ok(()), Err)?;
         let generation = resource.metadata.generation;
         self.service
             .amend(name, move |record| record.binding.generation = generation)
@@ -135,7 +144,7 @@ impl Reconciler {
     async fn create(&self, name: &DatabaseName, resource: &Database, policy: Policy) -> Result<(), Problem> {
         if let Some(volume) = resource.status.as_ref().and_then(|status| status.volume.as_ref()) {
             return Err(Problem::not_found(format!(
-                "cannot find the database in volume {volume}: check the storage nodes and their disks. No empty database is created in its place. If the nodes are lost, run `quorumctl database undelete {name}`"
+                "cannot find the database in volume {volume}: check the storage nodes and their disks. No empty database is created in its place. If the nodes are lost, run `quorumctl database undelete {name}`, or `rebuild --all`"
             )));
         }
         if resource.metadata.deletion_timestamp.is_some() {

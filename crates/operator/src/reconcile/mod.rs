@@ -14,6 +14,8 @@
 mod apply;
 mod deletions;
 mod dispatch;
+mod expiry;
+mod history;
 mod operations;
 mod report;
 mod requests;

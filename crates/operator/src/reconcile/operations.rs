@@ -1,15 +1,16 @@
-//! Runs the operations that a resource asks for. The record has the last value of each such field, so none runs twice, even for a
-//! resource that is created again.
+//! Runs the operations that a resource asks for. The record has digests of the values of each such field, so none runs twice, even for a
+//! resource that is created again or goes back to an earlier revision.
 
 use api::{Action, Awaited, DatabaseName, Operation, Password, Policy, Problem, StartOperation, Upgrade};
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-use ring::digest::{SHA256, digest};
 use serde_json::json;
 use supervisor::record::Record;
 
-use super::Reconciler;
+use super::history::History;
+use super::{Reconciler, expiry};
 use crate::request::send;
-use crate::resource::{Database, DatabaseSpec, OperationSpec};
+use crate::resource::{Database, DatabaseSpec, OperationSpec, Period};
 
 const OPERATION: &str = "operation";
 const ROTATION: &str = "rotation";
@@ -18,10 +19,7 @@ const POSTGRES: &str = "postgres";
 fn fingerprint(operation: &OperationSpec) -> String {
     let mut action = operation.action.clone();
     action.sort_all_objects();
-    hex::encode(digest(
-        &SHA256,
-        json!([operation.id, action]).to_string().as_bytes(),
-    ))
+    json!([operation.id, action]).to_string()
 }
 
 fn parse(operation: &OperationSpec) -> Result<Action, Problem> {
@@ -34,6 +32,13 @@ fn parse(operation: &OperationSpec) -> Result<Action, Problem> {
 }
 
 impl Reconciler {
+    /// Returns the note to save when acting on a value, or `None` if that has been done before.
+    fn if_new(&self, record: Option<&Record>, field: &str, value: &str) -> Option<String> {
+        let note = record.and_then(|record| self.service.last_request(record, field));
+        let history = History::new(note, value);
+        history.is_new().then(|| history.next_note())
+    }
+
     fn running(&self, record: &Record) -> Option<Operation> {
         let operation = self.service.lifecycle(&record.name, record.volume).operation;
         operation.filter(|operation| operation.ended_at_ms.is_none())
@@ -44,6 +49,7 @@ impl Reconciler {
         name: &DatabaseName,
         mut action: Action,
         operation: &OperationSpec,
+        note: String,
     ) -> Result<(), Problem> {
         let password = match &mut action {
             Action::Import(import) => &mut import.password,
@@ -59,7 +65,7 @@ impl Reconciler {
                 text.ok_or_else(|| Problem::conflict(format!("the Secret {secret} has no key password")))?;
             *password = Some(Password(text.trim_end_matches(['\r', '\n']).to_owned()));
         }
-        let request = Some((OPERATION.to_owned(), fingerprint(operation)));
+        let request = Some((OPERATION.to_owned(), note));
         self.service
             .start_requested(name, StartOperation { id: None, action }, request)
             .await
@@ -80,14 +86,10 @@ impl Reconciler {
         {
             return Ok(());
         }
-        let is_new = |operation: &&OperationSpec| {
-            let last = record
-                .as_ref()
-                .and_then(|record| self.service.last_request(record, OPERATION));
-            last != Some(fingerprint(operation))
-                && record.as_ref().is_none_or(|it| self.running(it).is_none())
-        };
-        if let Some(operation) = spec.operation.as_ref().filter(is_new) {
+        if let Some(operation) = &spec.operation
+            && record.as_ref().is_none_or(|it| self.running(it).is_none())
+            && let Some(note) = self.if_new(record.as_ref(), OPERATION, &fingerprint(operation))
+        {
             let mut action = parse(operation)?;
             let has_had_data = resource
                 .status
@@ -100,7 +102,7 @@ impl Reconciler {
                 }
             }
             if action.can_create() && !(has_had_data && matches!(action, Action::Import(_))) {
-                self.request(name, action, operation).await?;
+                self.request(name, action, operation, note).await?;
             }
         }
         let Some(record) = self.record(name) else {
@@ -155,30 +157,44 @@ impl Reconciler {
         self.service.delete(&record.name).await
     }
 
+    /// Returns the reason why the expiry is refused, if it is.
     pub(super) async fn apply_lifecycle(
         &self,
         name: &DatabaseName,
         spec: &DatabaseSpec,
-    ) -> Result<(), Problem> {
-        let (record, wanted) = (self.require_record(name)?, spec.lifecycle_change()?);
+    ) -> Result<Option<Problem>, Problem> {
+        let (record, mut wanted) = (self.require_record(name)?, spec.lifecycle_change()?);
         let is_protected = self.service.is_protected(&record);
-        // The other two may equal the installation's default without being set.
+        let expires_at_ms = self.service.lifecycle(name, record.volume).expires_at_ms;
+        let decision = expiry::decide(
+            spec.expires_after.as_ref().map_or(Ok(0), Period::milliseconds)?,
+            expires_at_ms
+                .map(|at_ms| at_ms.saturating_sub(Timestamp::now().as_millisecond().cast_unsigned())),
+            wanted.is_protected.unwrap_or(is_protected),
+            self.service.last_request(&record, expiry::FIELD),
+        );
+        wanted.expires_after_ms = decision.expires_after_ms;
+        // The others may equal the installation's default without being set.
         if wanted.is_protected.is_some_and(|it| it != is_protected)
+            || wanted.expires_after_ms.is_some()
             || wanted.allows_direct_clients.is_some()
             || wanted.local_disk_bytes.is_some()
             || wanted.maintenance_window.is_some()
         {
             self.service.change_lifecycle(name, wanted).await?;
         }
-        if let Some(value) = &spec.rotation
-            && self.service.last_request(&record, ROTATION).as_ref() != Some(value)
+        if let Some(note) = decision.note {
+            self.service.skip_request(&record, expiry::FIELD, note).await?;
+        }
+        if let Some(note) = spec
+            .rotation
+            .as_ref()
+            .and_then(|value| self.if_new(Some(&record), ROTATION, value))
         {
             self.service.rotate(name).await?;
-            self.service
-                .skip_request(&record, ROTATION, value.clone())
-                .await?;
+            self.service.skip_request(&record, ROTATION, note).await?;
         }
-        Ok(())
+        Ok(decision.refusal)
     }
 
     pub(super) async fn apply_operations(
@@ -187,36 +203,27 @@ impl Reconciler {
         spec: &DatabaseSpec,
     ) -> Result<(), Problem> {
         let record = self.require_record(name)?;
-        let is_new =
-            |field: &str, value: &String| self.service.last_request(&record, field).as_ref() != Some(value);
-        if let Some(to) = spec
-            .postgres
-            .filter(|to| *to > record.postgres.into() && is_new(POSTGRES, &to.to_string()))
+        if let Some(to) = spec.postgres.filter(|to| *to > record.postgres.into())
+            && let Some(note) = self.if_new(Some(&record), POSTGRES, &to.to_string())
         {
             let action = Action::Upgrade(Upgrade {
                 to,
                 only_rehearse: false,
                 keep_ms: None,
             });
-            let request = Some((POSTGRES.to_owned(), to.to_string()));
+            let request = Some((POSTGRES.to_owned(), note));
             self.service
                 .start_requested(name, StartOperation { id: None, action }, request)
                 .await?;
         }
-        if let Some(operation) = spec
-            .operation
-            .as_ref()
-            .filter(|it| is_new(OPERATION, &fingerprint(it)))
+        if let Some(operation) = &spec.operation
+            && let Some(note) = self.if_new(Some(&record), OPERATION, &fingerprint(operation))
         {
             let action = parse(operation)?;
             // A manifest that is applied again must not repeat an old restore.
             match record.binding.generation {
-                None => {
-                    self.service
-                        .skip_request(&record, OPERATION, fingerprint(operation))
-                        .await?
-                }
-                Some(_) => self.request(name, action, operation).await?,
+                None => self.service.skip_request(&record, OPERATION, note).await?,
+                Some(_) => self.request(name, action, operation, note).await?,
             }
         }
         self.cut_over(&record, spec).await

@@ -21,6 +21,7 @@ pub struct Observation<'a> {
     /// The database, if it belongs to this resource.
     pub database: Option<&'a Summary>,
     pub operation: Option<api::Operation>,
+    pub expires_at_ms: Option<u64>,
     /// The Secret's name. `None` until the first spec is applied.
     pub secret: Option<Result<String, Problem>>,
     /// The outcome of the last attempt to apply this generation.
@@ -49,6 +50,10 @@ pub fn new_status(resource: &Database, observation: &Observation<'_>) -> Option<
                 secret: observation.secret.clone().and_then(Result::ok),
                 pending_restart: Some(database.pending_restart.clone()).filter(|names| !names.is_empty()),
                 observed_generation: database.record.binding.generation,
+                expires_at: observation
+                    .expires_at_ms
+                    .and_then(|ms| Timestamp::from_second((ms / 1000).cast_signed()).ok())
+                    .map(Time),
                 ..new
             };
             if let Some(storage) = &database.storage {
@@ -229,6 +234,7 @@ mod tests {
         Observation {
             database,
             operation: None,
+            expires_at_ms: None,
             secret: Some(Ok("shop-app".to_owned())),
             failure,
         }

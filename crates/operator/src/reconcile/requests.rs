@@ -148,12 +148,17 @@ impl Changes for Requests {
         change: LifecycleChange,
     ) -> Result<api::Database, Problem> {
         self.in_turn(name, |reconciler, name| async move {
-            let changed = reconciler.service.change_lifecycle(&name, change.clone()).await?;
-            if let Some(resource) = reconciler.read(&name).await? {
-                let spec = resource.spec.clone().with_lifecycle(&change);
-                reconciler.rewrite(&name, &resource, spec).await?;
+            let Some(resource) = reconciler.read(&name).await? else {
+                return reconciler.service.change_lifecycle(&name, change).await;
+            };
+            // Either side may refuse it, and only the resource can be changed back.
+            let spec = resource.spec.clone().with_lifecycle(&change);
+            let written = reconciler.rewrite(&name, &resource, spec).await?;
+            let changed = reconciler.service.change_lifecycle(&name, change).await;
+            if changed.is_err() {
+                reconciler.rewrite(&name, &written, resource.spec).await?;
             }
-            Ok(changed)
+            changed
         })
         .await
     }
@@ -369,7 +374,7 @@ impl Reconciler {
         )))
     }
 
-    async fn remove(&self, resource: &Database) -> Result<(), Problem> {
+    pub(super) async fn remove(&self, resource: &Database) -> Result<(), Problem> {
         let options = DeleteParams::default().preconditions(Preconditions {
             uid: resource.uid(),
             resource_version: None,

@@ -205,6 +205,7 @@ impl Reconciler {
             // A placeholder's volume is not the database's.
             database: database.filter(|_| !view.lifecycle.is_placeholder),
             operation: view.lifecycle.operation.clone(),
+            expires_at_ms: view.lifecycle.expires_at_ms,
             secret,
             failure,
         };

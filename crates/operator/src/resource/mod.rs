@@ -13,4 +13,4 @@ mod values;
 pub use definition::definition;
 pub use spec::{Database, DatabaseSpec, DeletionPolicy, OperationSpec, Source};
 pub use status::{APPLIED, DatabaseStatus, READY, State};
-pub use values::Quota;
+pub use values::{Period, Quota};

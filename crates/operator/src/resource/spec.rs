@@ -47,6 +47,10 @@ pub struct DatabaseSpec {
     /// Refuses to delete the database, or to replace its data. Without this field, the database keeps its protection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protected: Option<bool>,
+    /// Deletes the data and this resource after this time, or `never`. It counts from its last change. A value that it has had before can only postpone the deletion. Without this field, or with protection, nothing expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "values::period_or_never")]
+    pub expires_after: Option<Period>,
     /// Lets clients from allowedNetworks connect to the computes' pods, past the gateways. Without this field, the database keeps its choice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub direct_clients: Option<bool>,
@@ -257,6 +261,10 @@ impl DatabaseSpec {
 
     pub fn with_lifecycle(mut self, change: &LifecycleChange) -> DatabaseSpec {
         replace(&mut self.protected, change.is_protected);
+        replace(
+            &mut self.expires_after,
+            change.expires_after_ms.map(Period::or_never),
+        );
         replace(&mut self.direct_clients, change.allows_direct_clients);
         replace(&mut self.local_disk, change.local_disk_bytes.map(Quota::from));
         replace(&mut self.maintenance_window, change.maintenance_window.clone());

@@ -1,6 +1,6 @@
 //! The fields that the operator writes. While a database sleeps, only those about its storage can change.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,8 @@ pub struct DatabaseStatus {
     pub serving_zones: Option<i64>,
     /// The split that is under way, or the reason why the database cannot grow.
     pub growth: Option<String>,
+    /// The time at which the data and this resource are deleted.
+    pub expires_at: Option<Time>,
     /// The running operation, or else the last one.
     pub operation: Option<OperationStatus>,
     /// The last generation of the spec that was applied completely.

@@ -195,7 +195,10 @@ impl Control<'_> {
             match (command, &outcome) {
                 (Command::Order(_, Order::Promote), Err(_)) => self.pause = None,
                 (Command::Order(_, Order::Promote), Ok(())) if database.outdated.lock().is_empty() => {
-                    let cause = "the former one's image or template is outdated";
+                    let cause = match ready.is_some_and(|writer| self.is_evicted(writer)) {
+                        true => "the former one's pod is being deleted",
+                        false => "the former one's image or template is outdated",
+                    };
                     database.events.lock().expect(EventKind::Failover, cause);
                 }
                 (Command::Start(slot, _), Err(problem)) => {
@@ -215,6 +218,7 @@ impl Control<'_> {
             }
             self.log(&record, command, outcome);
         }
+        self.stop_evicted(&record, &computes).await;
         pause
     }
 
@@ -260,11 +264,26 @@ impl Control<'_> {
         }
     }
 
-    /// Outside a maintenance window, only a command replaces computes.
+    /// Outside a maintenance window, only a command or an eviction replaces computes.
     fn mark_outdated(&self, computes: &mut BTreeMap<Slot, Report>) {
         let (is_deferred, ordered) = (self.defers_replacement(), self.database.outdated.lock());
         for (slot, report) in computes {
-            report.is_outdated = ordered.contains(slot) || (report.is_outdated && !is_deferred);
+            report.is_outdated =
+                ordered.contains(slot) || self.is_evicted(*slot) || (report.is_outdated && !is_deferred);
+        }
+    }
+
+    fn is_evicted(&self, slot: Slot) -> bool {
+        self.parts.driver.is_evicted(self.database.volume, slot)
+    }
+
+    /// A replica that is drained would keep its clients for longer than an evicted one lives.
+    async fn stop_evicted(&self, record: &Record, computes: &BTreeMap<Slot, Report>) {
+        for (slot, report) in computes {
+            if report.phase == Phase::Replica && report.is_draining && self.is_evicted(*slot) {
+                let _pause = self.pools.pause(&record.name).await;
+                drop(self.parts.driver.order(record.volume, *slot, Order::Stop).await);
+            }
         }
     }
 
@@ -355,10 +374,14 @@ impl Control<'_> {
         };
         let isolation = self.parts.isolation(&lifecycle);
         let defers_replacement = lifecycle.is_in_window(now_ms()) == Some(false);
+        let size_at_start = self.setups.get(&slot).map(|setup| setup.size_bytes);
         Ok(Setup {
             spec,
             isolation,
             defers_replacement,
+            size_bytes: size_at_start
+                .or_else(|| self.parts.volumes.stored_bytes(record.volume))
+                .unwrap_or(0),
         })
     }
 

@@ -50,13 +50,13 @@ impl Service {
         }
     }
 
-    /// Returns the value of a resource's field that was last acted on.
+    /// Returns the note of the values of a resource's field that were acted on.
     #[doc(hidden)]
     pub fn last_request(&self, record: &Record, field: &str) -> Option<String> {
         self.parts.volumes.lifecycle(record.volume).requests.remove(field)
     }
 
-    /// Saves that this value of a resource's field needs no operation.
+    /// Replaces that note without an operation.
     #[doc(hidden)]
     pub async fn skip_request(&self, record: &Record, field: &str, value: String) -> Result<(), Problem> {
         let skip = |_: &mut Record, lifecycle: &mut Lifecycle| {
@@ -93,11 +93,6 @@ impl Service {
             let expires_at_ms = match change.expires_after_ms {
                 None => present.expires_at_ms,
                 Some(0) => None,
-                Some(_) if record.binding.owner.is_some() => {
-                    return Err(Problem::conflict(format!(
-                        "database {name} belongs to a resource, and so cannot expire"
-                    )));
-                }
                 Some(after_ms) => Some(now_ms() + after_ms),
             };
             if is_protected && expires_at_ms.is_some() {

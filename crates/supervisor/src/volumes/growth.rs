@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use api::CopyState;
-use client::{LocatedVolume, NodeReport};
+use client::{LocatedVolume, NodeReport, rank_successors};
 use quorum::Monotonic;
+use quorum::writer::heal::Cause;
 use types::{SegmentMember, ShareCount, VolumeId, Way};
 
 use super::Volumes;
@@ -19,8 +20,51 @@ use crate::record::{Record, Stage};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How old a survey may be. Those of healing usually suffice.
 const MAX_SURVEY_AGE: Duration = Duration::from_secs(4);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 impl Volumes {
+    /// Moves the databases' segments off the nodes that are draining, one at a time. Runs forever.
+    #[doc(hidden)]
+    pub async fn keep_emptying(self) {
+        let (mut last, mut logged) = (None, None);
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let (true, Ok(survey)) = (
+                self.0.steps.all_running().is_empty(),
+                self.survey(MAX_SURVEY_AGE).await,
+            ) else {
+                continue;
+            };
+            let statuses = survey.reports.iter().filter_map(NodeReport::status);
+            let draining = Vec::from_iter(statuses.filter(|it| it.is_draining).map(|it| &it.node));
+            let mut volumes =
+                Vec::from_iter(self.cached().iter().filter_map(|record| volume(&survey, record)));
+            // One that fails holds up no other.
+            volumes.sort_by_key(|it| (Some(it.id) <= last, it.id));
+            let leaving = volumes.iter().find_map(|it| {
+                let old = it
+                    .membership
+                    .all_members()
+                    .find(|member| draining.contains(&&member.node))?;
+                (it.condition == Condition::Settled).then_some((it, old))
+            });
+            let Some((volume, old)) = leaving else { continue };
+            last = Some(volume.id);
+            let cause = Cause::Unavailable;
+            if let Some(best) = rank_successors(&volume.membership, old, &cause, &survey.reports).first() {
+                let step = Step::Move {
+                    from: old.node.clone(),
+                    to: best.node.clone(),
+                    address: best.address.clone(),
+                };
+                self.start_planned_step(volume.id, volume.membership.share_count, step);
+            } else if logged.is_none_or(|at: Instant| at.elapsed() >= LOG_INTERVAL) {
+                logged = Some(Instant::now());
+                tracing::warn!(volume = %volume.id, "cannot empty {}: {}", old.node, cause.lack_of_node(old));
+            }
+        }
+    }
+
     /// Runs forever.
     pub async fn keep_growing(self) {
         let (origin, steps) = (Instant::now(), &self.0.steps);

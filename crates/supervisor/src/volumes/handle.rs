@@ -189,10 +189,10 @@ impl Volumes {
             let was_deleting = record.stage == Stage::Deleting;
             let mut lifecycle = self.lifecycle(volume);
             change(&mut record, &mut lifecycle);
-            // An expiry would otherwise strike when the resource lets go of the database.
+            // A resource's placeholder has the note that its operation has failed.
             lifecycle
                 .expires_at_ms
-                .take_if(|_| record.binding.owner.is_some());
+                .take_if(|_| lifecycle.is_placeholder && record.binding.owner.is_some());
             if was_deleting && record.stage != Stage::Deleting {
                 return Err(Problem::conflict(format!(
                     "database {} is being deleted",

@@ -9,6 +9,8 @@ pub(crate) const SYSTEM_IDENTIFIER: usize = 0;
 pub(crate) const CONTROL_VERSION_AT: usize = 8;
 pub(crate) const CATALOG_VERSION_AT: usize = 12;
 pub(crate) const STATE: usize = 16;
+/// Our own byte, in the padding before the time. `initdb` clears it, and the server keeps it.
+pub(crate) const IS_OF_AARCH64: usize = 20;
 pub(crate) const TIME: usize = 24;
 pub(crate) const CHECKPOINT: usize = 32;
 pub(crate) const CHECKPOINT_COPY: usize = 40;

@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical, namespace: "NAMESPACE"}
         annotations:
           summary: "No operator runs, so no database wakes."
-          remedy: Run kubectl logs deployment/pg-quorum-operator.
+          remedy: Run kubectl logs -l app.kubernetes.io/component=operator.
 
       - alert: PgQuorumGatewaysDown
         expr: absent(up{job="pg_quorum_gateway", namespace="NAMESPACE"} == 1)

@@ -1,4 +1,5 @@
 {{/* No name or selector depends on the release's name, so that any later release in the namespace finds the data. */}}
+{{/* After `helm upgrade --reuse-values`, the values that an earlier chart lacked are missing. */}}
 
 {{/* Takes the name of a component. */}}
 {{- define "pg-quorum.labels" -}}
@@ -31,6 +32,48 @@ app.kubernetes.io/component: {{ . }}
 {{- $root := first . }}
 {{- with $root.Values.image.repository }}{{ trimSuffix "/" . }}/{{ end -}}
 pg-quorum-{{ last . }}:{{ include "pg-quorum.text" ($root.Values.image.tag | default $root.Chart.AppVersion) }}
+{{- with get ($root.Values.image.digests | default dict) (last .) }}@{{ . }}{{ end }}
+{{- end }}
+
+{{/* The annotations that keep Helm, Argo CD and Flux from deleting an object. */}}
+{{- define "pg-quorum.kept" -}}
+helm.sh/resource-policy: keep
+argocd.argoproj.io/sync-options: Prune=false,Delete=false
+kustomize.toolkit.fluxcd.io/prune: disabled
+{{- end }}
+
+{{/* The metadata of all pods. A mesh's proxy would change the addresses that a gateway has signed. */}}
+{{- define "pg-quorum.podDefaults" -}}
+labels:
+  sidecar.istio.io/inject: "false"
+  istio.io/dataplane-mode: none
+annotations:
+  linkerd.io/inject: disabled
+  cluster-autoscaler.kubernetes.io/safe-to-evict: "true"
+{{- end }}
+
+{{/* A pod's metadata. Takes a component's values, its own labels as YAML, and its own annotations. */}}
+{{- define "pg-quorum.podMetadata" -}}
+{{- $own := dict "labels" (index . 1 | fromYaml) "annotations" (last .) }}
+{{- $given := dict "labels" ((first .).podLabels | default dict) "annotations" ((first .).podAnnotations | default dict) }}
+{{- merge $own $given (include "pg-quorum.podDefaults" . | fromYaml) | toYaml }}
+{{- end }}
+
+{{/* A workload identity reaches only new pods. */}}
+{{- define "pg-quorum.identityChecksum" -}}
+{{ toJson .Values.archive.serviceAccountAnnotations | sha256sum }}
+{{- end }}
+
+{{- define "pg-quorum.architecture" -}}
+kubernetes.io/arch: {{ .Values.architecture | default "amd64" }}
+{{- end }}
+
+{{/* Takes a quantity of memory, and returns its bytes. */}}
+{{- define "pg-quorum.bytes" -}}
+{{- $text := include "pg-quorum.text" . }}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $unit := regexFind "[A-Za-z]*$" $text }}
+{{- mulf (trimSuffix $unit $text) (get $units $unit) | int64 }}
 {{- end }}
 
 {{- define "pg-quorum.pullSecrets" -}}
@@ -43,22 +86,37 @@ imagePullSecrets: [{{ range .Values.image.pullSecrets }}{name: {{ quote . }}}, {
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
+  {{- if not (first .).Values.anyUser }}
   runAsUser: 999
   runAsGroup: 999
   fsGroup: 999
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- if (first .).Values.image.pullSecrets }}
 {{ include "pg-quorum.pullSecrets" (first .) }}
 {{- end }}
-{{- range $field := list "nodeSelector" "tolerations" "priorityClassName" }}
-{{- with get $values $field }}
-{{ $field }}: {{ toJson . }}
+nodeSelector: {{ merge (include "pg-quorum.architecture" (first .) | fromYaml) ($values.nodeSelector | default dict) | toJson }}
+{{- with $values.tolerations }}
+tolerations: {{ toJson . }}
 {{- end }}
+{{- with $values.priorityClassName | default (ternary "pg-quorum-service" "" (first .).Values.crd.install) }}
+priorityClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
-{{/* The common fields of a container. Takes the same. */}}
+{{/* Prefers a machine without another pod of the component. Takes its values and its name. */}}
+{{- define "pg-quorum.affinity" -}}
+{{- $selector := dict "matchLabels" (include "pg-quorum.labels" (last .) | fromYaml) }}
+{{- $term := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
+{{- $affinity := dict "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list $term)) }}
+{{- range $key, $value := (first .).affinity }}
+{{- $_ := set $affinity $key $value }}
+{{- end }}
+{{- toYaml $affinity }}
+{{- end }}
+
+{{/* The common fields of a container. Takes the root context and a component's values. */}}
 {{- define "pg-quorum.container" -}}
 {{- $values := last . -}}
 imagePullPolicy: {{ (first .).Values.image.pullPolicy }}

@@ -13,18 +13,34 @@
 {{- end }}
 {{- end }}
 
+{{- if or (eq (int .Values.nodes.shrinkTo) 1) (gt (int .Values.nodes.shrinkTo) (int .Values.nodes.perZone)) }}
+{{- fail "invalid nodes.shrinkTo: expected 2 to nodes.perZone, or 0" }}
+{{- end }}
+
+{{- with .Values.nodes.expandTo }}
+{{- if lt (include "pg-quorum.bytes" . | int64) (include "pg-quorum.bytes" $.Values.nodes.storage.size | int64) }}
+{{- fail "invalid nodes.expandTo: it is below nodes.storage.size, and a disk cannot shrink" }}
+{{- end }}
+{{- end }}
+
+{{- if hasKey (.Values.nodes.affinity | default dict) "nodeAffinity" }}
+{{- fail "cannot set nodes.affinity.nodeAffinity, which has the zone: use nodes.nodeSelector" }}
+{{- end }}
+
+{{- /* The rest needs a cluster, which Argo CD and `helm template` lack. For them, guard.yaml and Kubernetes itself refuse the same. */}}
 {{- /* Claims outlive a release, so this also guards a new installation. */}}
 {{- range list "a" "b" "c" }}
-{{- $claim := printf "data-pg-quorum-node-%s-%d" . (int $.Values.nodes.perZone) }}
-{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
-{{- fail (printf "cannot lower nodes.perZone: the claim %s may have copies of databases" $claim) }}
+{{- with lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-pg-quorum-node-%s-%d" . (int $.Values.nodes.perZone)) }}
+{{- if not (dig "metadata" "annotations" "pg-quorum.internal/sufficient-nodes" "" .) }}
+{{- fail (printf "cannot lower nodes.perZone: the claim %s may have copies of databases. Set nodes.shrinkTo first, and wait for the operator" .metadata.name) }}
+{{- end }}
 {{- end }}
 {{- end }}
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "pg-quorum-node-a" }}
 {{- $installed := get .metadata.annotations "pg-quorum.internal/storage" }}
 {{- if ne $installed (toJson $.Values.nodes.storage) }}
-{{- fail (printf "cannot change nodes.storage from %s while the StatefulSets exist: see \"Larger disks\" in the manual for Kubernetes" $installed) }}
+{{- fail (printf "cannot change nodes.storage from %s while the StatefulSets exist: for larger disks, set nodes.expandTo" $installed) }}
 {{- end }}
 {{- end }}
 

@@ -1,4 +1,5 @@
-{{- $gateway := .Values.gateway -}}
+{{- $gateway := .Values.gateway }}
+{{- $drain := int $gateway.drainSeconds -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,6 +11,9 @@ spec:
   {{- if eq $gateway.service.type "LoadBalancer" }}
   # Keeps the client's address, for allowed networks and pg_hba.conf.
   externalTrafficPolicy: Local
+  {{- with $gateway.service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   {{- end }}
   selector: {{- include "pg-quorum.labels" "gateway" | nindent 4 }}
   ports:
@@ -52,13 +56,12 @@ spec:
     matchLabels: {{- include "pg-quorum.labels" "gateway" | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "pg-quorum.labels" "gateway" | nindent 8 }}
-      {{- with $gateway.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
+      {{- include "pg-quorum.podMetadata" (list $gateway (include "pg-quorum.labels" "gateway") dict) | nindent 6 }}
     spec:
       {{- include "pg-quorum.pod" (list . $gateway) | nindent 6 }}
       automountServiceAccountToken: false
+      terminationGracePeriodSeconds: {{ add $drain 10 }}
+      affinity: {{- include "pg-quorum.affinity" (list $gateway "gateway") | nindent 8 }}
       topologySpreadConstraints:
         - topologyKey: {{ quote .Values.zoneLabel }}
           maxSkew: 1
@@ -78,6 +81,9 @@ spec:
             - --supervisor-ca=/etc/pg_quorum/operator/ca.pem
             - --token-file=/etc/pg_quorum/operator/gateway.token
             - --discover-peers=pg-quorum-gateways.{{ include "pg-quorum.domain" . }}:5432
+            {{- if $drain }}
+            - --drain-timeout={{ $drain }}s
+            {{- end }}
             {{- if $gateway.tlsSecret }}
             - --tls-cert=/etc/pg_quorum/tls/tls.crt
             - --tls-key=/etc/pg_quorum/tls/tls.key

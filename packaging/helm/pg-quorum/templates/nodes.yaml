@@ -12,18 +12,8 @@ spec:
   selector: {{- include "pg-quorum.labels" "node" | nindent 4 }}
   ports:
     - {name: storage, port: 7101}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: pg-quorum-nodes
-  labels: {{- include "pg-quorum.labels" "node" | nindent 4 }}
-spec:
-  minAvailable: {{ sub (mul 3 $nodes.perZone) 1 }}
-  selector:
-    matchLabels: {{- include "pg-quorum.labels" "node" | nindent 6 }}
 {{- range $index, $letter := list "a" "b" "c" }}
-{{- $zone := index ($.Values.zones | default (list "a" "b" "c")) $index }}
+{{- $zone := index (concat $.Values.zones (list "a" "b" "c")) $index }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -46,12 +36,8 @@ spec:
       pg-quorum.internal/zone: {{ $letter }}
   template:
     metadata:
-      labels:
-        {{- include "pg-quorum.labels" "node" | nindent 8 }}
-        pg-quorum.internal/zone: {{ $letter }}
-      {{- with $nodes.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
+      {{- $labels := printf "%s\npg-quorum.internal/zone: %s" (include "pg-quorum.labels" "node") $letter }}
+      {{- include "pg-quorum.podMetadata" (list $nodes $labels (dict "checksum/identity" (include "pg-quorum.identityChecksum" $))) | nindent 6 }}
     spec:
       {{- include "pg-quorum.pod" (list $ $nodes) | nindent 6 }}
       serviceAccountName: pg-quorum-node
@@ -66,13 +52,7 @@ spec:
               - matchExpressions:
                   - {key: {{ quote $.Values.zoneLabel }}, operator: In, values: [{{ quote $zone }}]}
         {{- end }}
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {{- include "pg-quorum.labels" "node" | nindent 20 }}
+        {{- include "pg-quorum.affinity" (list $nodes "node") | nindent 8 }}
       containers:
         - name: node
           image: {{ quote $image }}
@@ -93,6 +73,9 @@ spec:
             {{- include "pg-quorum.archiveArgs" $.Values.archive | indent 12 }}
             {{- if include "pg-quorum.usesOwnArchiveKey" $.Values.archive }}
             - --default-archive-key=/etc/pg_quorum/tls/archive.key
+            {{- end }}
+            {{- with and (not $nodes.settings.memory_bytes) (($nodes.resources).limits).memory }}
+            - --memory-bytes={{ div (mul (include "pg-quorum.bytes" .) 2) 3 | max 268435456 }}
             {{- end }}
             {{- range $name, $value := $nodes.settings }}
             {{- range kindIs "slice" $value | ternary $value (list $value) }}

@@ -1,4 +1,5 @@
 {{- $operator := .Values.operator }}
+{{- $hasStandby := gt (int $operator.replicas) 1 }}
 {{- $domain := include "pg-quorum.domain" . -}}
 apiVersion: v1
 kind: Service
@@ -7,8 +8,24 @@ metadata:
   labels: {{- include "pg-quorum.labels" "operator" | nindent 4 }}
 spec:
   selector: {{- include "pg-quorum.labels" "operator" | nindent 4 }}
+    {{- if $hasStandby }}
+    pg-quorum.internal/leader: "true"
+    {{- end }}
   ports:
     - {name: https, port: 7180}
+{{- if $hasStandby }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: pg-quorum-operator
+  labels: {{- include "pg-quorum.labels" "operator" | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {{- include "pg-quorum.labels" "operator" | nindent 6 }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -16,22 +33,22 @@ metadata:
   name: pg-quorum-operator
   labels: {{- include "pg-quorum.labels" "operator" | nindent 4 }}
 spec:
-  replicas: 1
-  # A new pod is ready only when it has the old one's Lease.
-  strategy: {type: Recreate}
+  replicas: {{ $operator.replicas | default 1 }}
+  # Recreate would wait for a pod on a dead machine. A single new pod is ready only when it has the old one's Lease.
+  strategy:
+    type: RollingUpdate
+    rollingUpdate: {maxUnavailable: 100%, maxSurge: 100%}
   selector:
     matchLabels: {{- include "pg-quorum.labels" "operator" | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "pg-quorum.labels" "operator" | nindent 8 }}
-      annotations:
-        checksum/computes: {{ include (print .Template.BasePath "/computes.yaml") . | sha256sum | quote }}
-        {{- with $operator.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+      {{- $computes := include (print .Template.BasePath "/computes.yaml") . | sha256sum }}
+      {{- $checksums := dict "checksum/computes" $computes "checksum/identity" (include "pg-quorum.identityChecksum" .) }}
+      {{- include "pg-quorum.podMetadata" (list $operator (include "pg-quorum.labels" "operator") $checksums) | nindent 6 }}
     spec:
       {{- include "pg-quorum.pod" (list . $operator) | nindent 6 }}
       serviceAccountName: pg-quorum-operator
+      affinity: {{- include "pg-quorum.affinity" (list $operator "operator") | nindent 8 }}
       containers:
         - name: operator
           image: {{ include "pg-quorum.image" (list . "service") | quote }}
@@ -47,6 +64,21 @@ spec:
             - --node-image={{ include "pg-quorum.image" (list . "node") }}
             {{- range include "pg-quorum.nodePods" . | splitList " " }}
             - --nodes={{ . }}.pg-quorum-nodes.{{ $domain }}:7101
+            {{- end }}
+            {{- with .Values.nodes.shrinkTo }}
+            - --kept-nodes-per-zone={{ . }}
+            {{- end }}
+            {{- with .Values.nodes.expandTo }}
+            - --node-disk={{ . }}
+            {{- end }}
+            {{- if $hasStandby }}
+            - --standby
+            {{- end }}
+            {{- if .Values.anyUser }}
+            - --compute-any-user
+            {{- end }}
+            {{- if .Values.computes.cacheClassName }}
+            - --compute-parameter=pg_quorum.min_free_space=-1
             {{- end }}
             {{- if .Values.computes.limitCpu }}
             - --compute-cpu-limit

@@ -3,12 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use pg_quorum_tests::kubernetes::{NAMESPACE, has_condition, text};
+use pg_quorum_tests::kubernetes::{has_condition, text};
 use pg_quorum_tests::service::{connect, without_tls};
 use pg_quorum_tests::wait_for;
 use postgres::NoTls;
 use postgres::error::SqlState;
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::kubernetes::installation::{Installation, RELEASE, TIMEOUT, name_of, on_new_cluster};
@@ -29,6 +28,7 @@ fn a_release_survives_mistakes_and_maintenance() {
         );
         invalid_values_are_refused_with_their_reason(cluster);
         alerts_and_dashboard_are_valid(cluster);
+        the_optional_values_give_valid_objects(cluster);
         let uri = cluster.apply("shop", json!({"sleepAfter": "1s"}));
         cluster.psql(&uri, "CREATE TABLE t (a int)");
         a_bad_setting_reaches_one_node_which_catches_up_after_a_rollback(cluster, &uri);
@@ -58,17 +58,11 @@ fn a_release_survives_mistakes_and_maintenance() {
 fn the_operator_knows_the_other_regions(cluster: &Installation) {
     cluster.step("name two regions");
     let regions = json!({"east": ["127.0.0.1:1", "127.0.0.1:2"], "west": ["127.0.0.1:3"]});
-    cluster.deploy(json!({"regions": regions, "nodes": {"storage": {"size": "200Gi"}}}));
+    cluster.deploy(json!({"regions": regions}));
     wait_for("a choice of regions", TIMEOUT, || {
         let refusal = cluster.try_quorumctl("follow blog").unwrap_err();
         refusal.contains("--region: east, west")
     });
-}
-
-fn wait_for_log(cluster: &Installation, component: &str, line: &str) {
-    let has_line =
-        |pod: &Value| std::fs::read_to_string(cluster.kubelet.log(pod)).is_ok_and(|log| log.contains(line));
-    wait_for(line, TIMEOUT, || cluster.pods(component).iter().any(has_line));
 }
 
 fn ready_nodes(cluster: &Installation) -> Vec<Value> {
@@ -94,7 +88,9 @@ fn invalid_values_are_refused_with_their_reason(cluster: &Installation) {
             json!({"nodes": {"settings": {"data": "/tmp"}}}),
             "'data' not allowed",
         ),
-        (json!({"nodes": {"storage": {"size": "200Gi"}}}), "Larger disks"),
+        (json!({"nodes": {"storage": {"size": "200Gi"}}}), "nodes.expandTo"),
+        (json!({"nodes": {"expandTo": "50Gi"}}), "cannot shrink"),
+        (json!({"nodes": {"shrinkTo": 3}}), "invalid nodes.shrinkTo"),
         (json!({"archive": {"secret": "archive"}}), "missing archive.url"),
     ] {
         let error = cluster.try_deploy(values).expect_err(reason);
@@ -106,6 +102,40 @@ fn invalid_values_are_refused_with_their_reason(cluster: &Installation) {
     let error = cluster.try_deploy(json!({})).unwrap_err();
     assert!(error.contains("cannot lower nodes.perZone"), "{error}");
     cluster.plane.kubectl(&["delete", "pvc", spare]);
+}
+
+fn the_optional_values_give_valid_objects(cluster: &Installation) {
+    let digest = format!("sha256:{}", "0".repeat(64));
+    let values = json!({
+        "anyUser": true,
+        "image": {"digests": {"node": digest}},
+        "networkPolicy": {"enabled": true},
+        "nodes": {"resources": {"limits": {"memory": "3Gi"}}, "settings": {"max_segment_bytes": "1TB"}, "podLabels": {"team": "a"}},
+        "gateway": {"service": {"type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/8"]}},
+        "computes": {"cacheClassName": "fast"},
+    });
+    let manifests = cluster.try_helm(&["template"], values).unwrap();
+    let apply = [
+        "apply",
+        "--server-side",
+        "--force-conflicts",
+        "--dry-run=server",
+        "--filename=-",
+    ];
+    cluster.plane.try_run("kubectl", &apply, &manifests).unwrap();
+    for part in [
+        &digest,
+        "--memory-bytes=2147483648",
+        "--max-segment-bytes=1TB",
+        "team: a",
+        "10.0.0.0/8",
+        "kind: NetworkPolicy",
+        "Prune=false",
+        r#"\"ephemeral\""#,
+    ] {
+        assert!(manifests.contains(part), "{part}");
+    }
+    assert!(!manifests.contains("runAsUser"));
 }
 
 fn alerts_and_dashboard_are_valid(cluster: &Installation) {
@@ -151,7 +181,7 @@ fn a_bad_setting_reaches_one_node_which_catches_up_after_a_rollback(cluster: &In
     cluster.step("deploy a bad setting, write, and roll back");
     let before = ready_nodes(cluster);
     cluster.deploy(json!({"nodes": {"settings": {"kept_log": "plenty"}}}));
-    wait_for_log(cluster, "node", "plenty");
+    cluster.wait_for_log("node", "plenty");
     cluster.wait_for_pods("compute", 0);
     cluster.psql(uri, "INSERT INTO t VALUES (1)");
     cluster.wait_for_pods("compute", 0);
@@ -159,7 +189,7 @@ fn a_bad_setting_reaches_one_node_which_catches_up_after_a_rollback(cluster: &In
 
     cluster.plane.helm(&["rollback", RELEASE]);
     assert_eq!(ready_nodes(cluster)[1..], before[1..]);
-    wait_for_log(cluster, "operator", "(shop) is catching up");
+    cluster.wait_for_log("operator", "(shop) is catching up");
     let history = cluster.kubelet.history.lock().clone();
     assert!(
         history
@@ -196,21 +226,15 @@ fn a_lost_claim_is_replaced(cluster: &Installation) {
     assert_ne!(segments.read_dir().unwrap().count(), 0);
 }
 
-/// Follows the manual, apart from the expansion of the claims, which needs a storage driver.
+/// The rest of an expansion needs a storage driver.
 fn disks_grow_without_a_restart(cluster: &Installation) {
     cluster.step("change the size of the disks");
     let before = ready_nodes(cluster);
+    cluster.deploy(json!({"nodes": {"expandTo": "200Gi"}}));
+    let is_large = "--for=jsonpath={.spec.resources.requests.storage}=200Gi";
     cluster
         .plane
-        .kubectl(&["delete", "statefulset", NODES, "--cascade=orphan"]);
-    cluster.deploy(json!({"nodes": {"storage": {"size": "200Gi"}}}));
-    cluster.plane.kubectl(&[
-        "wait",
-        "statefulset",
-        NODES,
-        "--for=jsonpath={.status.updatedReplicas}=2",
-        "--timeout=4m",
-    ]);
+        .kubectl(&["wait", "pvc", NODES, is_large, "--timeout=4m"]);
     assert_eq!(ready_nodes(cluster), before);
 }
 
@@ -270,20 +294,15 @@ fn gateways_restart_and_cancel_without_the_operator(cluster: &Installation, uri:
 
 fn a_second_node_is_not_evicted_until_the_first_is_known_to_vote(cluster: &Installation) {
     cluster.step("evict two nodes without the operator");
-    let evict = |pod: &str| {
-        let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}/eviction");
-        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
-        cluster.plane.api.try_call(Method::POST, &path, Some(&eviction))
-    };
     let before = ready_nodes(cluster);
-    evict("pg-quorum-node-a-0").unwrap();
+    cluster.try_evict("pg-quorum-node-a-0").unwrap();
     wait_for("the node runs again", TIMEOUT, || {
         cluster
             .pods("node")
             .iter()
             .any(|pod| !before.contains(&pod["metadata"]["uid"]) && has_condition(pod, "ContainersReady"))
     });
-    let error = evict("pg-quorum-node-c-0").unwrap_err().to_string();
+    let error = cluster.try_evict("pg-quorum-node-c-0").unwrap_err();
     assert!(error.contains("disruption budget"), "{error}");
 }
 
@@ -293,7 +312,7 @@ fn missing_keys_are_not_replaced_with_new_ones(cluster: &Installation) {
     let backup = plane.kubectl(&["get", "secret/pg-quorum-keys", "--output=yaml"]);
     plane.kubectl(&["delete", "secret/pg-quorum-keys"]);
     plane.kubectl(&["scale", "deployment/pg-quorum-operator", "--replicas=1"]);
-    wait_for_log(cluster, "operator", "is missing, but the claim");
+    cluster.wait_for_log("operator", "is missing, but the claim");
     plane
         .try_run("kubectl", &["create", "--filename=-"], &backup)
         .unwrap();
@@ -327,7 +346,7 @@ fn deleted_keys_are_restored_and_a_removed_token_is_replaced(cluster: &Installat
     assert_eq!(read().0, secret);
 
     cluster.step("replace the operator, which keeps the API's tokens");
-    wait_for_log(cluster, "operator", "DELETE /v1/tokens/{token}");
+    cluster.wait_for_log("operator", "DELETE /v1/tokens/{token}");
     plane.kubectl(&[
         "delete",
         "pods",

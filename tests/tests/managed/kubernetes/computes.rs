@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::kubernetes::installation::{Installation, TIMEOUT, name_of, on_new_cluster};
 use crate::kubernetes::workload::Workload;
 use crate::patching::window;
+use crate::pooling::Clients;
 
 const NAME: &str = "shop";
 /// How often to run `quorumctl`.
@@ -69,7 +70,8 @@ fn a_new_policy_resizes_the_pod_in_place(cluster: &Installation, uri: &str) {
         cluster,
         json!({"cpu": {"min": 1, "max": 1}, "memory": {"min": "1Gi", "max": "5Gi"}}),
     );
-    let expected = json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "5Gi"}});
+    let disk = text(&container(&before)["resources"]["requests"]["ephemeral-storage"]);
+    let expected = json!({"requests": {"cpu": "1", "memory": "1Gi", "ephemeral-storage": disk}, "limits": {"memory": "5Gi"}});
     wait_for_only_pod(cluster, "a resize", |pod| container(pod)["resources"] == expected);
     change(cluster, json!({"cpu": null}));
     wait_for_only_pod(cluster, "the request follows the low use", |pod| {
@@ -104,6 +106,17 @@ fn the_writer_stays_until_a_replica_with_the_new_image_can_start(cluster: &Insta
     let events = cluster.quorumctl(&format!("events {NAME}")).to_string();
     assert!(events.contains("image or template is outdated"), "{events}");
     assert_eq!(cluster.quorumctl(&format!("top {NAME}"))["notes"], json!([]));
+}
+
+fn an_evicted_writer_serves_until_its_successor_does(cluster: &Installation, uri: &str) {
+    cluster.step("evict the only compute");
+    let (before, pooled) = (pod_at(cluster, uri), cluster.secret(NAME, "pooled-uri"));
+    let clients = Clients::start(&pooled, 4);
+    cluster.try_evict(name_of(&before)).unwrap();
+    wait_for_only_pod(cluster, "its successor", |pod| {
+        pod["metadata"]["uid"] != before["metadata"]["uid"]
+    });
+    assert_eq!(clients.finish(&pooled).failed, []);
 }
 
 fn a_writer_that_is_cut_off_is_replaced_on_another_machine(cluster: &Installation, uri: &str) {
@@ -151,6 +164,7 @@ fn pods_are_resized_replaced_lost_and_drained_without_losing_a_commit() {
             a_pod_has_the_charts_parameters_and_no_token_for_kubernetes,
             a_new_policy_resizes_the_pod_in_place,
             the_writer_stays_until_a_replica_with_the_new_image_can_start,
+            an_evicted_writer_serves_until_its_successor_does,
             a_writer_that_is_cut_off_is_replaced_on_another_machine,
             a_drained_writer_hands_over_to_another_zone_without_the_operator,
         ] {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use deployment::{Binaries, tail, workspace_root};
 use pg_quorum_tests::kubernetes::{ControlPlane, NAMESPACE, Objects, has_condition, isolated, text};
+use pg_quorum_tests::s3::{S3Server, SECRET};
 use pg_quorum_tests::{is_full, wait_for};
 use serde_json::{Value, json};
 
@@ -44,15 +45,18 @@ pub fn on_new_cluster(test: impl FnOnce(&Installation)) {
             plane,
             began,
         };
+        let namespace = || {
+            cluster
+                .plane
+                .api
+                .get(&format!("/api/v1/namespaces/{NAMESPACE}"))
+                .map(|it| it["metadata"]["uid"].clone())
+        };
+        let first = namespace();
         test(&cluster);
         cluster.step("done");
         // A namespace that is being deleted forbids everything.
-        if cluster
-            .plane
-            .api
-            .get(&format!("/api/v1/namespaces/{NAMESPACE}"))
-            .is_some()
-        {
+        if namespace() == first {
             assert_eq!(cluster.forbidden_requests(), BTreeSet::new());
         }
     });
@@ -74,23 +78,27 @@ impl Installation {
         println!("{test:30.30} {:4} s  {what}", self.began.elapsed().as_secs());
     }
 
-    /// Installs or upgrades the chart, over three zones, with these values in addition. It waits for nothing.
-    pub fn try_deploy(&self, values: Value) -> Result<String, String> {
-        // All pods share a few cores, where a short lease would cause failovers.
-        let computes =
-            json!({"postgres": [Binaries::locate().major], "parameters": {"pg_quorum.lease": "5s"}});
-        let defaults = json!({"zones": ["az1", "az2", "az3"], "computes": computes});
+    /// Runs a command of Helm for the chart, over three zones, with these values in addition.
+    pub fn try_helm(&self, command: &[&str], values: Value) -> Result<String, String> {
+        // All pods share a few cores, where a short lease would cause failovers, and a disk of any size.
+        let parameters = json!({"pg_quorum.lease": "5s", "pg_quorum.min_free_space": "-1"});
+        let defaults = json!({
+            "zones": ["az1", "az2", "az3"],
+            "computes": {"postgres": [Binaries::locate().major], "parameters": parameters},
+            "operator": {"replicas": 1},
+            "gateway": {"drainSeconds": 2},
+        });
         std::fs::write(self.plane.directory().join("values.json"), defaults.to_string())
             .expect("write the values");
         let chart = workspace_root().join("packaging/helm/pg-quorum");
-        let arguments = [
-            "upgrade",
-            "--install",
-            RELEASE,
-            &chart.to_string_lossy(),
-            "--values=values.json,-",
-        ];
-        self.plane.try_run("helm", &arguments, &values.to_string())
+        let rest = [RELEASE, &chart.to_string_lossy(), "--values=values.json,-"];
+        self.plane
+            .try_run("helm", &[command, &rest].concat(), &values.to_string())
+    }
+
+    /// Installs or upgrades the chart. It waits for nothing.
+    pub fn try_deploy(&self, values: Value) -> Result<String, String> {
+        self.try_helm(&["upgrade", "--install"], values)
     }
 
     pub fn deploy(&self, values: Value) {
@@ -101,8 +109,13 @@ impl Installation {
     /// Installs the chart, and waits until all its pods are ready.
     pub fn install(&self, values: Value) {
         self.step("install the chart");
+        let operators = values["operator"]["replicas"].as_u64().unwrap_or(1) as usize;
         self.deploy(values);
-        for (component, count) in [("operator", 1), ("node", 6), ("gateway", 2)] {
+        self.wait_for_installation(operators);
+    }
+
+    pub fn wait_for_installation(&self, operators: usize) {
+        for (component, count) in [("operator", operators), ("node", 6), ("gateway", 2)] {
             self.wait_for_pods(component, count);
         }
         wait_for("the Service has gateways", TIMEOUT, || {
@@ -112,7 +125,11 @@ impl Installation {
 
     /// Returns the pods of `node`, `gateway`, `operator` or `compute`, ordered by name.
     pub fn pods(&self, component: &str) -> Vec<Value> {
-        let is_wanted = |pod: &&Value| pod["metadata"]["labels"]["app.kubernetes.io/component"] == component;
+        let is_wanted = |pod: &&Value| {
+            let metadata = &pod["metadata"];
+            metadata["namespace"] == NAMESPACE
+                && metadata["labels"]["app.kubernetes.io/component"] == component
+        };
         self.kubelet
             .pods
             .lock()
@@ -152,6 +169,46 @@ impl Installation {
         wait_for(&format!("the pods {which} are gone"), TIMEOUT, || {
             let present = uids(&[]);
             !deleted.split_whitespace().any(|uid| present.contains(uid))
+        });
+    }
+
+    pub fn wait_for_log(&self, component: &str, line: &str) {
+        let has_line =
+            |pod: &Value| std::fs::read_to_string(self.kubelet.log(pod)).is_ok_and(|log| log.contains(line));
+        wait_for(line, TIMEOUT, || self.pods(component).iter().any(has_line));
+    }
+
+    pub fn try_evict(&self, pod: &str) -> Result<(), String> {
+        let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}/eviction");
+        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
+        let outcome = self
+            .plane
+            .api
+            .try_call(reqwest::Method::POST, &path, Some(&eviction));
+        outcome.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Returns the values for an archive, after creating its Secret.
+    pub fn archive_in(&self, s3: &S3Server, namespace: &str) -> Value {
+        let credentials = format!("--from-file=credentials={}", s3.credentials(SECRET).display());
+        self.plane
+            .kubectl(&["-n", namespace, "create", "secret", "generic", "s3", &credentials]);
+        json!({"url": format!("s3://backups/{namespace}"), "secret": "s3"})
+    }
+
+    /// Returns a manifest of the keys for any namespace.
+    pub fn keys(&self) -> String {
+        let path = format!("/api/v1/namespaces/{NAMESPACE}/secrets/pg-quorum-keys");
+        let mut keys = self.plane.api.get(&path).expect("the keys");
+        keys["metadata"] = json!({"name": "pg-quorum-keys", "labels": keys["metadata"]["labels"]});
+        keys.to_string()
+    }
+
+    pub fn await_operation(&self, name: &str, kind: &str) {
+        self.wait_until(name, kind, |database| {
+            let operation = &database["status"]["operation"];
+            assert_ne!(operation["state"], "Failed", "{operation}");
+            operation["kind"] == kind && operation["state"] == "Succeeded"
         });
     }
 

@@ -9,6 +9,8 @@ use pg_quorum_tests::service::{connect, without_tls};
 use crate::kubernetes::installation::TIMEOUT;
 
 const PAUSE: Duration = Duration::from_millis(100);
+/// Nobody tells a client that its gateway's machine has died.
+const TIMEOUTS: &str = "connect_timeout=5&keepalives_idle=5&keepalives_interval=2&tcp_user_timeout=15";
 
 pub struct Workload {
     ledger: Ledger,
@@ -20,7 +22,7 @@ impl Workload {
     pub fn start(uri: &str) -> Workload {
         let uri = without_tls(uri);
         let mut ledger = Ledger::prepare_at(&Binaries::locate(), &uri, 1);
-        let load = ledger.start_at(&format!("{uri}&connect_timeout=5"), 1);
+        let load = ledger.start_at(&format!("{uri}&{TIMEOUTS}"), 1);
         load.throttle(PAUSE);
         let workload = Workload { ledger, load, uri };
         workload.wait_for_commits();

@@ -63,7 +63,7 @@ pub struct Told {
     pub failed: Vec<(u32, String)>,
 }
 
-/// Clients that keep their connections. Each transaction has three round trips, and adds its number to the table `ledger`.
+/// Clients that keep their connections. Each transaction has three round trips, and adds its number to the table `pooled`.
 pub struct Clients {
     is_over: Arc<AtomicBool>,
     count: Arc<AtomicU32>,
@@ -71,10 +71,10 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn start(service: &Service, uri: &str, clients: usize) -> Clients {
-        service.psql(
-            uri,
-            "DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (number int)",
+    pub fn start(uri: &str, clients: usize) -> Clients {
+        sql::execute(
+            &mut connect(uri),
+            "DROP TABLE IF EXISTS pooled; CREATE TABLE pooled (number int)",
         );
         let (is_over, count) = (Arc::<AtomicBool>::default(), Arc::<AtomicU32>::default());
         let start = |_| {
@@ -86,7 +86,7 @@ impl Clients {
                     let number = count.fetch_add(1, Ordering::Relaxed);
                     let statements = [
                         "BEGIN",
-                        &format!("INSERT INTO ledger VALUES ({number})"),
+                        &format!("INSERT INTO pooled VALUES ({number})"),
                         "COMMIT",
                     ];
                     match statements.iter().try_for_each(|it| client.batch_execute(it)) {
@@ -117,7 +117,7 @@ impl Clients {
     }
 
     /// Checks that each acknowledged transaction is there once, and a failed one at most once.
-    pub fn finish(self, service: &Service, uri: &str) -> Told {
+    pub fn finish(self, uri: &str) -> Told {
         self.wait_for_progress();
         self.is_over.store(true, Ordering::Relaxed);
         let mut all = Told::default();
@@ -125,7 +125,10 @@ impl Clients {
             all.acknowledged.append(&mut told.acknowledged);
             all.failed.append(&mut told.failed);
         }
-        let rows = service.psql(uri, "TABLE ledger");
+        let rows = sql::value(
+            &mut connect(uri),
+            "SELECT string_agg(number::text, chr(10)) FROM pooled",
+        );
         let mut found = BTreeSet::from_iter(rows.lines().map(|row| row.parse::<u32>().unwrap()));
         assert_eq!(found.len(), rows.lines().count(), "a transaction was repeated");
         found.retain(|number| all.failed.iter().all(|(failed, _)| failed != number));

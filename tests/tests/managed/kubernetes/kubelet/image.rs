@@ -1,14 +1,16 @@
-//! The root file system of a container: the machine's `/usr`, with the built programs that the real image has. Tags mean nothing.
+//! The root file system of a container: the machine's `/usr`, with the built programs that the real image has. Only one tag has a meaning.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use deployment::{Binaries, CACHE_DIRECTORY, capture, installation_root, target_directory};
+use deployment::{Binaries, CACHE_DIRECTORY, Release, capture, installation_root, target_directory};
 
 /// On the test's own tmpfs, so that no mount keeps the test's directory from being removed.
 const DIRECTORY: &str = "/run/netns/.images";
+/// It gets the programs of [`Release::LATEST`].
+const RELEASED_TAG: &str = ":0.2.0";
 const IMAGES: [(&str, &[&str]); 3] = [
     ("pg-quorum-node", &["quorumd", "quorumctl"]),
     (
@@ -65,8 +67,11 @@ pub fn mounts(image: &str) -> Result<Vec<(PathBuf, String)>> {
         .map(|path| (PathBuf::from(path), path.to_owned()))
         .to_vec();
     mounts.retain(|(source, _)| source.exists());
-    let binaries = Binaries::locate();
-    let root = installation_root(binaries.major);
+    let (is_released, binaries) = (image.ends_with(RELEASED_TAG), Binaries::locate());
+    let root = match is_released {
+        true => Release::LATEST.installation(),
+        false => installation_root(binaries.major),
+    };
     mounts.extend(
         ["usr/lib/postgresql", "usr/share/postgresql"].map(|path| (root.join(path), format!("/{path}"))),
     );
@@ -74,8 +79,9 @@ pub fn mounts(image: &str) -> Result<Vec<(PathBuf, String)>> {
     mounts.push((Path::new(DIRECTORY).join("bin"), "/usr/bin".to_owned()));
     for program in *programs {
         let built = match *program {
-            "quorum-operator" => target_directory().join("operator").join(program),
             "pgbouncer" => deployment::pgbouncer(),
+            _ if is_released => root.join(program),
+            "quorum-operator" => target_directory().join("operator").join(program),
             _ => binaries.ours.join(program),
         };
         mounts.push((built, format!("/usr/bin/{program}")));

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use deployment::{Signal, kill};
 use parking_lot::Mutex;
 use pg_quorum_tests::kubernetes::{Api, ControlPlane, HOST, Objects, text};
+use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{image, logs, pod};
@@ -15,6 +17,7 @@ use super::{image, logs, pod};
 const ZONES: [&str; 3] = ["az1", "az2", "az3"];
 /// A volume is not used again after its claim was deleted.
 const VOLUMES_PER_NODE: usize = 20;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A step in the life of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub struct Kubelet {
     pub pods: Objects,
     /// The names of pods with their transitions, in order.
     pub history: Mutex<Vec<(String, Transition)>>,
+    /// Whether each Node is alive. The pods of a dead one are killed, answer nobody and report nothing.
+    pub machines: Mutex<BTreeMap<String, bool>>,
     pub(super) api: Api,
     pub(super) directory: PathBuf,
     pub(super) secrets: Objects,
@@ -57,13 +62,16 @@ impl Kubelet {
             directory: plane.directory().to_owned(),
             revision,
             history: Mutex::default(),
+            machines: Mutex::default(),
             processes: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             threads: Mutex::default(),
         });
         image::prepare().expect("prepare the images");
         logs::serve(kubelet.clone()).expect("serve logs");
-        ZONES.iter().for_each(|zone| register(plane, zone));
+        kubelet.add_machines(plane, "");
+        let beating = kubelet.clone();
+        std::thread::spawn(move || beating.send_heartbeats());
         let dispatcher = kubelet.clone();
         std::thread::spawn(move || {
             let mut known = BTreeSet::new();
@@ -72,6 +80,30 @@ impl Kubelet {
                 .for_each(|()| dispatcher.start_new_pods(&mut known));
         });
         kubelet
+    }
+
+    /// Adds a Node to each zone.
+    pub fn add_machines(&self, plane: &ControlPlane, suffix: &str) {
+        for zone in ZONES {
+            let name = format!("machine-{zone}{suffix}");
+            register(plane, &name, zone);
+            self.machines.lock().insert(name, true);
+        }
+    }
+
+    fn send_heartbeats(&self) {
+        while !self.is_stopping.load(Ordering::SeqCst) {
+            let machines = self.machines.lock().clone();
+            for (name, _) in machines.into_iter().filter(|(_, is_alive)| *is_alive) {
+                let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": pod::now()});
+                let (path, patch) = (
+                    format!("/api/v1/nodes/{name}/status"),
+                    json!({"status": {"conditions": [ready]}}),
+                );
+                let _may_be_down = self.api.try_call(Method::PATCH, &path, Some(&patch));
+            }
+            std::thread::sleep(HEARTBEAT_INTERVAL);
+        }
     }
 
     fn start_new_pods(self: &Arc<Self>, known: &mut BTreeSet<String>) {
@@ -114,12 +146,11 @@ impl Kubelet {
     }
 }
 
-fn register(plane: &ControlPlane, zone: &str) {
-    let name = format!("machine-{zone}");
+fn register(plane: &ControlPlane, name: &str, zone: &str) {
     let node = json!({
         "metadata": {
             "name": name,
-            "labels": {"kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "topology.kubernetes.io/zone": zone},
+            "labels": {"kubernetes.io/hostname": name, "kubernetes.io/arch": "amd64", "topology.kubernetes.io/zone": zone},
         },
         "status": {
             "capacity": {"cpu": "32", "memory": "128Gi", "ephemeral-storage": "1Ti", "pods": "110"},
@@ -130,8 +161,8 @@ fn register(plane: &ControlPlane, zone: &str) {
     });
     plane.api.create("/api/v1/nodes", &node);
     for number in 0..VOLUMES_PER_NODE {
-        let volume = format!("{zone}-{number}");
+        let volume = format!("{name}-{number}");
         let path = plane.directory().join("volumes").join(&volume);
-        plane.add_volume(&volume, &name, &path.to_string_lossy());
+        plane.add_volume(&volume, name, &path.to_string_lossy());
     }
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use deployment::{Signal, tail};
+use deployment::{Signal, kill, tail};
 use pg_quorum_tests::kubernetes::{HOST, has_condition, ip, list, run_with_input, text};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -36,6 +36,8 @@ pub struct Pod<'a> {
     pub directory: PathBuf,
     pub volumes: BTreeMap<String, Volume>,
     pub token: Value,
+    /// The first process of the running container.
+    process: Option<u32>,
     revision: u64,
     /// Whether the object no longer exists, or the test ends.
     is_gone: bool,
@@ -65,6 +67,7 @@ pub fn run(kubelet: &Kubelet, object: Value, number: usize) {
         directory: kubelet.directory.join(format!("pods/{name}.{number}")),
         volumes: BTreeMap::new(),
         token: Value::Null,
+        process: None,
         revision: 0,
         is_gone: kubelet.is_stopping.load(Ordering::SeqCst),
         kubelet,
@@ -78,6 +81,7 @@ pub fn run(kubelet: &Kubelet, object: Value, number: usize) {
     }
     fs::create_dir_all(&pod.directory).expect("create the pod's directory");
     pod.connect();
+    pod.await_machine();
     pod.set_ready(false);
     let has_succeeded = list(&spec["initContainers"])
         .iter()
@@ -89,7 +93,7 @@ pub fn run(kubelet: &Kubelet, object: Value, number: usize) {
     pod.await_deletion();
 }
 
-fn now() -> String {
+pub fn now() -> String {
     format!("{:.0}", jiff::Timestamp::now())
 }
 
@@ -127,8 +131,34 @@ impl Pod<'_> {
         .expect(&inside);
     }
 
+    fn await_machine(&self) {
+        let (kubelet, machine) = (self.kubelet, text(&self.object["spec"]["nodeName"]));
+        let is_dead = || !kubelet.machines.lock()[machine] && !kubelet.is_stopping.load(Ordering::SeqCst);
+        if is_dead() {
+            let nft = |script: &str| {
+                let words = ["netns", "exec", &self.network, "nft", "--file", "-"];
+                run_with_input(Command::new("ip").args(words), script).expect(script)
+            };
+            // Packets vanish, so that no peer learns of the end.
+            let chains = ["input", "output"]
+                .map(|hook| format!("chain {hook} {{ type filter hook {hook} priority 0; policy drop; }}\n"));
+            nft(&format!("table ip dead {{\n{}}}\n", chains.concat()));
+            self.process.inspect(|pid| kill(*pid, Signal::KILL));
+            while is_dead() {
+                std::thread::sleep(TICK);
+            }
+            nft("delete table ip dead\n");
+        }
+    }
+
     /// Reports a changed status, waits a moment, and takes over changes of the pod and its volumes.
     fn tick(&mut self) {
+        self.await_machine();
+        // The controller of Nodes has changed this during an outage.
+        if self.reported_status["conditions"][1]["status"] == "True" && !has_condition(&self.object, "Ready")
+        {
+            self.reported_status = Value::Null;
+        }
         // The API server permits a resize only if the status has resources.
         self.container_status()["resources"] = self.object["spec"]["containers"][0]["resources"].clone();
         if self.status != self.reported_status {
@@ -237,6 +267,7 @@ impl Pod<'_> {
             .processes
             .lock()
             .extend(container.pid.map(|pid| (self.name.clone(), pid)));
+        self.process = container.pid;
         let [mut startup, mut readiness, mut liveness] =
             ["startupProbe", "readinessProbe", "livenessProbe"].map(|field| Probe::new(spec, field));
         let mut has_started = None;
@@ -261,6 +292,7 @@ impl Pod<'_> {
             .processes
             .lock()
             .retain(|_, pid| Some(*pid) != container.pid);
+        self.process = None;
         code
     }
 
