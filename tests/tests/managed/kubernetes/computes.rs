@@ -106,6 +106,10 @@ fn the_writer_stays_until_a_replica_with_the_new_image_can_start(cluster: &Insta
     let events = cluster.quorumctl(&format!("events {NAME}")).to_string();
     assert!(events.contains("image or template is outdated"), "{events}");
     assert_eq!(cluster.quorumctl(&format!("top {NAME}"))["notes"], json!([]));
+    // The larger memory gives this, which no failover can change. So a restart follows in the open window.
+    wait_for("the new limit of connections", TIMEOUT, || {
+        cluster.try_psql(uri, "SHOW max_connections").as_deref() == Ok("512")
+    });
 }
 
 fn an_evicted_writer_serves_until_its_successor_does(cluster: &Installation, uri: &str) {
