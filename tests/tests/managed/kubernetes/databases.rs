@@ -234,8 +234,7 @@ fn sleeping_databases_cause_no_writes_and_take_little_memory() {
             "{count} databases sleep: 0 writes and {} other requests in {OBSERVATION:?}; the operator has {} MB ({} anonymous, peak {})",
             others.len(), resident / 1_000_000, anonymous / 1_000_000, peak / 1_000_000,
         ));
-        // The rest is code, which this build does not optimize.
-        assert!(anonymous < MAX_MEMORY_BYTES);
+        assert!(resident < MAX_MEMORY_BYTES);
         assert_eq!(cluster.psql(&cluster.secret("branch-1", "uri"), ROWS), "1");
     });
 }
