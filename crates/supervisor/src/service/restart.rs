@@ -187,14 +187,20 @@ impl Service {
             super::require_running(&record)
                 .and_then(|()| self.refuse_during_operation(&record.name))
                 .ok()?;
-            Some((self.try_turn(&record.name)?, Arc::clone(database), pending))
+            Some((self.try_turn(&record.name)?, Arc::clone(database)))
         };
         if let Ok(machine_turn) = TURN.try_lock()
-            && let Some((turn, database, pending)) = self.all().iter().find_map(due)
+            && let Some((turn, database)) = self.all().iter().find_map(due)
         {
             let service = self.clone();
             tokio::spawn(async move {
-                let (_turns, cause) = ((machine_turn, turn), describe(&pending));
+                let _turns = (machine_turn, turn);
+                // The last status may have had a compute that is gone by now.
+                let names = database.wait(OPERATION_TIMEOUT, |it| Some(pending(it))).await;
+                let Some(pending) = names.filter(|names| !names.is_empty()) else {
+                    return;
+                };
+                let cause = describe(&pending);
                 *database.patched.lock() = Some((pending, Instant::now()));
                 drop(service.renew_computes(&database, &cause).await);
             });
