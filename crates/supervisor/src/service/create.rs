@@ -271,7 +271,7 @@ impl Service {
         found.copied().ok_or_else(|| {
             let installed = Vec::from_iter(majors.iter().map(ToString::to_string)).join(", ");
             Problem::conflict(format!(
-                "the supervisor lacks this version of PostgreSQL with the extension; it has: {installed}"
+                "the supervisor lacks this version of PostgreSQL with the extension; it has: {installed}. Install it there, or add it to the chart's computes.postgres"
             ))
         })
     }
