@@ -46,7 +46,12 @@ pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
             if length != Length::Short && major == Release::MAJOR {
                 setup::install_released_operator(&Binaries::of(major))?;
             }
-            setup::build_operator("operator")
+            // A full run measures its memory.
+            setup::build_operator(if length == Length::Full {
+                "dist"
+            } else {
+                "operator"
+            })
         }
         "life" => [PgMajor::V15, PgMajor::V18]
             .into_iter()

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use deployment::{Binaries, CACHE_DIRECTORY, Release, capture, installation_root, target_directory};
+use pg_quorum_tests::is_full;
 
 /// On the test's own tmpfs, so that no mount keeps the test's directory from being removed.
 const DIRECTORY: &str = "/run/netns/.images";
@@ -81,6 +82,7 @@ pub fn mounts(image: &str) -> Result<Vec<(PathBuf, String)>> {
         let built = match *program {
             "pgbouncer" => deployment::pgbouncer(),
             _ if is_released => root.join(program),
+            "quorum-operator" if is_full() => target_directory().join("dist").join(program),
             "quorum-operator" => target_directory().join("operator").join(program),
             _ => binaries.ours.join(program),
         };
