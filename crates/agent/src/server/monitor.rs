@@ -33,6 +33,7 @@ const TICK: Duration = Duration::from_millis(200);
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check settings and roles that are not known to have changed.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(10);
+const SETTINGS_FAILURE: &str = "cannot check settings and roles";
 /// How soon to connect again. In between, the pause is a tenth of the time without a session.
 const MIN_RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const MAX_RECONNECT_PAUSE: Duration = Duration::from_secs(1);
@@ -209,7 +210,7 @@ impl<'a> Observer<'a> {
         let (clients, now) = (self.observe().await?, Instant::now());
         if now >= self.settings_due || self.settings_saved_at != ConfigurationState::saved_at(pgdata()) {
             let outcome = self.check_settings(&clients).await;
-            self.warn_of("cannot check settings and roles", outcome);
+            self.warn_of(SETTINGS_FAILURE, outcome);
         }
         let outcome = self
             .disk_budget
@@ -345,6 +346,10 @@ impl<'a> Observer<'a> {
         let clients = self.observe().await?;
         match task {
             Task::Observe(wanted, answer) => {
+                if wanted.restart {
+                    let outcome = self.check_settings(&clients).await;
+                    self.warn_of(SETTINGS_FAILURE, outcome);
+                }
                 let pending = self.status.report().pending_restart;
                 let mut observation = baseline
                     .observe(&self.session, &clients, wanted, &pending)

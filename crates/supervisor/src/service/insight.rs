@@ -9,7 +9,7 @@ use api::{DatabaseName, Event, Insight, Interrupt, Parameter, ParameterSource, P
 use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::database::{Database, compute_name};
+use super::database::{Database, Status, compute_name};
 use super::meter::now_ms;
 use super::{Parts, Service};
 use crate::decide::Slot;
@@ -211,7 +211,9 @@ impl Service {
             all.extend(sized.map(|(name, value)| (name, (ParameterSource::Policy, Some(value)))));
         }
         let mut running_values = BTreeMap::new();
-        if let Some(slot) = ready.filter(|_| !database.status.borrow().pending_restart().is_empty()) {
+        // A new compute reports its fallback before the parameters that it concerns.
+        let differs = |status: &Status| status.fallback().is_some() || !status.pending_restart().is_empty();
+        if let Some(slot) = ready.filter(|_| differs(&database.status.borrow())) {
             let wanted = Wanted {
                 restart: true,
                 ..Wanted::default()
