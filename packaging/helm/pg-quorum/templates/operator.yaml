@@ -99,7 +99,9 @@ spec:
             {{- if include "pg-quorum.usesOwnArchiveKey" .Values.archive }}
             - --default-archive-key
             {{- end }}
-          {{- include "pg-quorum.container" (list . $operator) | nindent 10 }}
+          {{- /* By default, jemalloc keeps the garbage of ten seconds, in an arena for each thread. */}}
+          {{- $allocator := dict "env" (dict "_RJEM_MALLOC_CONF" "narenas:1,dirty_decay_ms:500") }}
+          {{- include "pg-quorum.container" (list . (merge (deepCopy $operator) $allocator)) | nindent 10 }}
           ports:
             - {name: https, containerPort: 7180}
             - {name: metrics, containerPort: 7181}
