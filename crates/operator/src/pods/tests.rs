@@ -124,6 +124,14 @@ fn a_pod_requests_the_disk_for_its_cache_unless_the_template_has_a_volume() {
         ["3072Mi", "11264Mi"]
     );
 
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    let container = json!({ "name": "postgres", "resources": { "requests": { "ephemeral-storage": "0" } } });
+    write!(file, "{}", json!({ "spec": { "containers": [container] } })).unwrap();
+    assert_eq!(
+        request(&pod(&["--compute-template", file.path().to_str().unwrap()], 2)),
+        "0"
+    );
+
     let home = json!({ "name": "home", "ephemeral": {} });
     let mut file = tempfile::NamedTempFile::new().unwrap();
     write!(file, "{}", json!({ "spec": { "volumes": [home] } })).unwrap();
