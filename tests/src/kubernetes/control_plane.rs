@@ -33,6 +33,11 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Starts all programs. Call it inside [`super::isolated`].
     pub fn start(name: &str) -> ControlPlane {
+        ControlPlane::start_with_grace(name, Duration::from_secs(30))
+    }
+
+    /// A Node counts as dead after this time without a heartbeat.
+    pub fn start_with_grace(name: &str, grace: Duration) -> ControlPlane {
         assert!(
             owner().is_some(),
             "a control plane changes the network and the resolver"
@@ -55,7 +60,7 @@ impl ControlPlane {
             "kube-controller-manager",
             &format!(
                 "{common} --root-ca-file=ca.crt --flex-volume-plugin-dir=plugins --kube-api-qps=200
-                 --node-monitor-grace-period=30s --node-monitor-period=2s"
+                 --node-monitor-grace-period={grace:?} --node-monitor-period=2s"
             ),
         );
         plane.create_defaults();

@@ -138,7 +138,6 @@ fn kubelet_configuration() -> Value {
         "clusterDomain": "cluster.local",
         "resolvConf": "",
         "makeIPTablesUtilChains": false,
-        "localStorageCapacityIsolation": false,
         "evictionHard": {},
         "containerLogMonitorInterval": "1h",
         "nodeLeaseDurationSeconds": 600,

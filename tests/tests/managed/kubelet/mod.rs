@@ -44,7 +44,7 @@ fn is_ready(object: &Value) -> bool {
 #[test]
 fn committed_rows_survive_a_deleted_writer_a_lost_volume_and_an_upgrade() {
     isolated(|| {
-        let plane = ControlPlane::start("kubelet");
+        let plane = ControlPlane::start_with_grace("kubelet", STEP_TIMEOUT);
         let guest = Guest::start(&plane);
         plain_pod::check_dns_services_and_volumes(&plane, &guest);
 
