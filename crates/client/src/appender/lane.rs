@@ -27,6 +27,13 @@ const TRIAL_MESSAGES: u32 = 2;
 /// Replaces [`AppendLimits::vdl_news`] for a segment from which a follower streams.
 const FOLLOWER_NEWS: Duration = Duration::from_millis(5);
 
+/// A segment is far if a round trip to it takes at least this long, without any sync.
+const FAR: Duration = Duration::from_millis(5);
+/// How many small messages to send to a far segment in one round trip. A commit waits this part of it, at most.
+const MESSAGES_PER_ROUND_TRIP: u32 = 16;
+/// The most messages to send in that way to a segment that does not answer.
+const MAX_OVERLAP: usize = 2 * MESSAGES_PER_ROUND_TRIP as usize;
+
 /// The longest latency to record: a minute, in microseconds. Latencies have three significant digits.
 const MAX_LATENCY_US: u64 = 60_000_000;
 
@@ -125,6 +132,9 @@ pub(super) struct Lane {
     pub waker: Option<Waker>,
     in_flight: VecDeque<Flight>,
     in_flight_bytes: usize,
+    /// The shortest round trip on the current stream. That of the greeting includes no sync.
+    distance: Duration,
+    last_latency: Duration,
     pub latency_us: Histogram<u64>,
     pub messages: u64,
     pub bytes: u64,
@@ -163,6 +173,8 @@ impl Lane {
             waker: None,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
+            distance: Duration::ZERO,
+            last_latency: Duration::ZERO,
             latency_us: Histogram::new_with_max(MAX_LATENCY_US, 3).expect("constant bounds"),
             messages: 0,
             bytes: 0,
@@ -239,7 +251,8 @@ impl Lane {
 
     /// Called for an acknowledgement that moves the SCL. It is late if the quorum was complete without it.
     pub fn on_progress(&mut self, is_late: bool, limits: &AppendLimits, now: Instant) {
-        let is_deferred = is_late && self.late_acks < TRIAL_EVERY - TRIAL_MESSAGES;
+        // Far segments take turns in completing the quorum, so the next commit may need this one.
+        let is_deferred = is_late && self.distance < FAR && self.late_acks < TRIAL_EVERY - TRIAL_MESSAGES;
         self.deferred_until = is_deferred.then(|| now + limits.deferral);
         self.late_acks = if is_late {
             (self.late_acks + 1) % TRIAL_EVERY
@@ -281,9 +294,18 @@ impl Lane {
             false => 1,
         };
         self.is_greeted
-            && self.in_flight.len() < most
+            && (self.in_flight.len() < most || self.overlap_due().is_some_and(|due| due <= now))
             && self.in_flight_bytes < limits.bytes_in_flight
             && !self.is_deferred(log, limits, now)
+    }
+
+    /// Returns when a far segment may get another message, without waiting for an acknowledgement. It syncs each message by itself, so the
+    /// pause grows when they queue for its disk.
+    fn overlap_due(&self) -> Option<Instant> {
+        let may_overlap = self.distance >= FAR && !self.is_full && self.in_flight.len() < MAX_OVERLAP;
+        let queued = self.last_latency.saturating_sub(self.distance);
+        let pause = (self.distance / MESSAGES_PER_ROUND_TRIP).max(queued / 2);
+        Some(self.in_flight.back().filter(|_| may_overlap)?.sent_at + pause)
     }
 
     /// A deferral ends after its time, or when there is much to send. While a commit waits for the quorum, both limits are twice as
@@ -364,6 +386,10 @@ impl Lane {
         if !self.is_greeted {
             self.is_greeted = true;
             self.sent = scl;
+            self.distance = self
+                .last_sent_at
+                .map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+            self.last_latency = self.distance;
         }
         // The segment may have received more from its peers than from this writer.
         self.sent = self.sent.max(scl);
@@ -371,6 +397,7 @@ impl Lane {
             && flight.end <= scl
         {
             let latency = now.saturating_duration_since(flight.sent_at);
+            (self.distance, self.last_latency) = (self.distance.min(latency), latency);
             self.latency_us.saturating_record(microseconds(latency));
             self.in_flight_bytes -= flight.bytes;
             self.in_flight.pop_front();
@@ -389,6 +416,7 @@ impl Lane {
         let moments = [
             self.deferred_until,
             overdue,
+            self.overlap_due().filter(|_| self.sent < self.appended),
             self.follower_news_due(),
             self.last_sent_at.map(|at| at + pause),
         ];
@@ -472,6 +500,50 @@ mod tests {
         assert!(lane.may_send(committing(300 + MUCH), &LIMITS, now));
         assert_eq!(lane.latency_us.len(), 1);
         assert!(lane.latency_us.max() >= 2000);
+    }
+
+    /// Returns a lane whose greeting has taken 80 ms, with a message in flight since `now`.
+    fn far(now: Instant) -> Lane {
+        let mut lane = Lane::new();
+        lane.open();
+        lane.on_told(Lsn(100), now - Duration::from_millis(80));
+        lane.on_scl(Lsn(100), now);
+        lane.on_sent(Lsn(200), 100, now);
+        lane.on_appended(Lsn(900), now);
+        lane
+    }
+
+    #[test]
+    fn small_messages_overlap_on_a_long_link() {
+        let (now, ms) = (Instant::now(), Duration::from_millis);
+        let mut lane = far(now);
+        lane.on_progress(true, &LIMITS, now);
+        assert!(!lane.may_send(committing(900), &LIMITS, now + ms(4)));
+        assert_eq!(lane.next_look(&LIMITS, now), now + ms(5));
+        assert!(lane.may_send(committing(900), &LIMITS, now + ms(5)));
+        for end in 201..200 + MAX_OVERLAP as u64 {
+            lane.on_sent(Lsn(end), 1, now);
+        }
+        assert!(!lane.may_send(committing(900), &LIMITS, now + ms(5000)));
+    }
+
+    #[test]
+    fn a_far_segment_with_a_slow_disk_gets_fewer_messages() {
+        let (now, ms) = (Instant::now(), Duration::from_millis);
+        let mut lane = far(now);
+        lane.on_sent(Lsn(300), 100, now + ms(115));
+        lane.on_scl(Lsn(200), now + ms(120));
+        assert!(!lane.may_send(committing(900), &LIMITS, now + ms(134)));
+        assert!(lane.may_send(committing(900), &LIMITS, now + ms(135)));
+    }
+
+    #[test]
+    fn a_slow_greeting_does_not_make_a_near_segment_far() {
+        let (now, ms) = (Instant::now(), Duration::from_millis);
+        let mut lane = far(now);
+        lane.on_scl(Lsn(200), now + ms(1));
+        lane.on_sent(Lsn(300), 100, now + ms(1));
+        assert!(!lane.may_send(committing(900), &LIMITS, now + ms(100)));
     }
 
     /// Returns a lane that has the log up to 100, and has acknowledged that late.

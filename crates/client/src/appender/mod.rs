@@ -52,7 +52,7 @@ pub struct AppendLimits {
     /// waiting.
     pub messages_in_flight: usize,
     /// With less than this to send, a message waits until the previous one is acknowledged, and grows in the meantime.
-    /// Every message costs a sync and two context switches, whatever its size.
+    /// Every message costs a sync and two context switches, whatever its size. To a far segment, such messages overlap all the same.
     pub pipelined_bytes: usize,
     /// How long such a small message waits for a segment whose last acknowledgement came after the quorum's. The segments that
     /// formed that quorum never wait, so a commit is delayed only if one of them slows down. The message also gives way to
