@@ -1,17 +1,27 @@
 //! Asks the nodes for all their segments again and again, over the same connections.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use futures::future::join_all;
+use tokio::time::{Instant, timeout};
 use types::{Membership, VolumeId};
 
 use crate::channel::NodeClient;
-use crate::probe::{WaitFor, probe_nodes};
+use crate::probe::{GRACE, status};
 use crate::volumes::by_volume;
-use crate::{ClientConfig, ConfigError, LocatedVolume, NodeReport, highest_membership};
+use crate::{CallError, ClientConfig, ConfigError, LocatedVolume, NodeReport, highest_membership};
+
+/// For this long after a timeout, a node gets only [`GRACE`]. A lost zone would otherwise delay every query by seconds.
+const SILENCE_MEMORY: Duration = Duration::from_secs(15);
 
 /// Connections by address. All queries must use the same runtime and the same credentials' files.
 #[derive(Default)]
-pub struct NodeWatch(BTreeMap<String, NodeClient>);
+pub struct NodeWatch {
+    nodes: BTreeMap<String, NodeClient>,
+    /// When each node that is still silent has last had its full time.
+    timed_out_at: BTreeMap<String, Instant>,
+}
 
 impl NodeWatch {
     /// Returns the reports of the configured addresses, and then those of members that were not found there. This opens no segment.
@@ -33,13 +43,48 @@ impl NodeWatch {
         volume: Option<VolumeId>,
         config: &ClientConfig,
     ) -> Result<Vec<NodeReport>, ConfigError> {
-        let timeouts = &config.transport.timeouts;
-        let configured = self.connect(&config.nodes, config)?;
-        let mut reports = probe_nodes(&configured, volume, timeouts, WaitFor::All).await;
-        let others = self.connect(&further_addresses(&reports), config)?;
-        reports.extend(probe_nodes(&others, volume, timeouts, WaitFor::All).await);
-        self.0
+        self.timed_out_at.retain(|_, at| at.elapsed() < SILENCE_MEMORY);
+        let mut reports = self.probe(&config.nodes, volume, config).await?;
+        reports.extend(self.probe(&further_addresses(&reports), volume, config).await?);
+        self.nodes
             .retain(|address, _| reports.iter().any(|report| report.address == *address));
+        Ok(reports)
+    }
+
+    async fn probe(
+        &mut self,
+        addresses: &[String],
+        volume: Option<VolumeId>,
+        config: &ClientConfig,
+    ) -> Result<Vec<NodeReport>, ConfigError> {
+        let (nodes, began) = (self.connect(addresses, config)?, Instant::now());
+        let mut queries = Vec::new();
+        for node in &nodes {
+            // Opening a segment may take longer.
+            let is_doubted = volume.is_none() && self.timed_out_at.contains_key(&node.address);
+            queries.push(async move {
+                let limit = if is_doubted { GRACE } else { Duration::MAX };
+                let outcome = timeout(limit, status(node, volume, &config.transport.timeouts)).await;
+                (
+                    outcome.unwrap_or(Err(CallError::TimedOut(GRACE))),
+                    began.elapsed(),
+                )
+            });
+        }
+        let mut reports = Vec::new();
+        for (address, (outcome, took)) in addresses.iter().cloned().zip(join_all(queries).await) {
+            if outcome.is_err() && took >= GRACE {
+                self.timed_out_at
+                    .entry(address.clone())
+                    .or_insert_with(Instant::now);
+            } else {
+                self.timed_out_at.remove(&address);
+            }
+            reports.push(NodeReport {
+                address,
+                outcome: outcome.map(Box::new),
+            });
+        }
         Ok(reports)
     }
 
@@ -48,7 +93,7 @@ impl NodeWatch {
         addresses: &[String],
         config: &ClientConfig,
     ) -> Result<Vec<NodeClient>, ConfigError> {
-        let nodes = &mut self.0;
+        let nodes = &mut self.nodes;
         for address in addresses {
             if !nodes.contains_key(address) {
                 nodes.insert(address.clone(), NodeClient::new(address, &config.transport)?);

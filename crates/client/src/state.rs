@@ -13,10 +13,12 @@ pub use wal::{WalChunk, WalReader, read_wal};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use types::{Epoch, Lsn, SegmentMember, VolumeId};
 
 use crate::channel::NodeClient;
-use crate::probe::{WaitFor, probe_nodes};
+use crate::probe::{WaitFor, probe_nodes, status};
 use crate::{Attachment, ConfigError, LocateError, Timeouts, Transport};
 
 /// How long to pause before asking the segments again when all of them have failed.
@@ -38,7 +40,7 @@ pub enum StateError {
 }
 
 /// The segments of an attachment, to be asked one after the other until time runs out. Segments that answer and have
-/// started the epoch come first.
+/// started the epoch come first, and the nearest of them before all.
 struct Rotation {
     segments: Vec<(SegmentMember, NodeClient)>,
     volume: VolumeId,
@@ -74,7 +76,12 @@ impl Rotation {
     async fn next(&mut self) -> Result<(SegmentMember, NodeClient), StateError> {
         if !self.is_ordered {
             self.is_ordered = true;
-            self.waiting = self.order().await;
+            let order = tokio::select! {
+                biased;
+                Some(nearest) = self.nearest() => return Ok(self.segments[nearest].clone()),
+                order = self.order() => order,
+            };
+            self.waiting = order;
         }
         if self.waiting.is_empty() {
             if Instant::now() >= self.deadline {
@@ -86,6 +93,22 @@ impl Rotation {
         }
         let index = self.waiting.pop_front().unwrap_or_default();
         Ok(self.segments[index].clone())
+    }
+
+    /// Returns the segment that is the first to report the epoch as started. This waits for no far or lost zone.
+    async fn nearest(&self) -> Option<usize> {
+        let mut answers = FuturesUnordered::new();
+        for (index, (member, node)) in self.segments.iter().enumerate() {
+            answers.push(async move {
+                let answer = status(node, Some(self.volume), &self.timeouts).await.ok()?;
+                (answer.segment(member.segment)?.started == self.epoch).then_some(index)
+            });
+        }
+        loop {
+            if let Some(index) = answers.next().await? {
+                return Some(index);
+            }
+        }
     }
 
     async fn order(&self) -> VecDeque<usize> {

@@ -19,6 +19,12 @@ const INTERVAL: Duration = Duration::from_millis(300);
 const CLAIM_INTERVAL: Duration = Duration::from_millis(15);
 /// The same for a writer that is idle and has no replicas. Its listing and the answers must not get too old in between.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How many round trips a far segment adds to a lease: one by which announcements may be rarer, and one for a lost packet.
+const LEASE_ROUND_TRIPS: u32 = 2;
+/// A shorter round trip adds nothing.
+const FAR: Duration = Duration::from_millis(10);
+/// The distance is the shortest of this many round trips, so that a stall does not count.
+const DISTANCE_SAMPLES: usize = 16;
 /// The most answers that may wait to be recorded.
 const QUEUED_ANSWERS: usize = 16;
 
@@ -140,6 +146,7 @@ async fn announce_to(
     mut instructions: watch::Receiver<Instructions>,
     answers: mpsc::Sender<Answer>,
 ) {
+    let mut round_trips = [Duration::ZERO; DISTANCE_SAMPLES];
     loop {
         let Instructions {
             mut announcement,
@@ -151,7 +158,7 @@ async fn announce_to(
             None => INTERVAL,
         };
         let addition = interval.saturating_sub(INTERVAL);
-        announcement.lease += addition;
+        announcement.lease = lease_at_distance(announcement.lease, &round_trips) + addition;
         let request = v1::AnnounceRequest::from((context, announcement));
         let asked_at = lease_clock();
         let outcome = outlook_of(node.succession().announce(request)).await;
@@ -160,6 +167,8 @@ async fn announce_to(
         let mut pause = interval - Duration::from_nanos_u128(elapsed);
         // Failures are reported by those who send log to the segment, or read from it.
         if let Ok(mut outlook) = outcome {
+            round_trips.rotate_right(1);
+            round_trips[0] = asked_at.until(lease_clock());
             if !outlook.lease_remaining.is_zero() {
                 pause = pause.min(outlook.lease_remaining);
             }
@@ -176,5 +185,36 @@ async fn announce_to(
         if let Ok(Err(_dropped)) = tokio::time::timeout(pause, instructions.changed()).await {
             return;
         }
+    }
+}
+
+/// Returns the lease to request from a segment. The first round trip includes connecting, and missing ones are zero.
+fn lease_at_distance(lease: Duration, round_trips: &[Duration]) -> Duration {
+    let measured = round_trips.iter().filter(|time| !time.is_zero());
+    match measured.clone().min() {
+        Some(&distance) if distance >= FAR && measured.count() > 1 && !lease.is_zero() => {
+            lease + LEASE_ROUND_TRIPS * distance
+        }
+        _ => lease,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_distance_lengthens_a_lease_and_none_keeps_it_from_being_given_up() {
+        let lease = |lease_ms, round_trips_ms: [u64; 3]| {
+            lease_at_distance(
+                Duration::from_millis(lease_ms),
+                &round_trips_ms.map(Duration::from_millis),
+            )
+            .as_millis()
+        };
+        assert_eq!(lease(1500, [90, 80, 300]), 1660);
+        assert_eq!(lease(1500, [900, 1, 30]), 1500);
+        assert_eq!(lease(1500, [300, 0, 0]), 1500);
+        assert_eq!(lease(0, [90, 80, 300]), 0);
     }
 }
