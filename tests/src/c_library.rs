@@ -14,8 +14,16 @@ use crate::{sql, wait_for};
 /// # Panics
 /// If there is no compiler, or if the server's headers are missing.
 pub fn build(cluster: &Cluster, name: &str) -> PathBuf {
+    build_as(cluster, name, name)
+}
+
+/// Like [`build`], with another name for the library.
+///
+/// # Panics
+/// As for [`build`].
+pub fn build_as(cluster: &Cluster, name: &str, library: &str) -> PathBuf {
     let headers = cluster.server.binaries.pg_config("--includedir-server");
-    let library = cluster.layout.bin().join(format!("{name}.so"));
+    let library = cluster.layout.bin().join(format!("{library}.so"));
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("c/{name}.c"));
     let mut compiler = Command::new("cc");
     compiler

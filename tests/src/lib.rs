@@ -32,6 +32,7 @@ pub mod sql;
 pub mod status;
 pub mod stock;
 pub mod takeover;
+pub mod three_regions;
 pub mod volume;
 pub mod wal_files;
 mod watchdog;

@@ -1,19 +1,23 @@
 //! The network between two regions: TCP relays on loopback that delay, count and hold back all bytes.
 
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
 const READ_BYTES: usize = 64 << 10;
 /// The most reads to have under way in one direction of a connection.
 const QUEUED_READS: usize = 1024;
 /// How often to check whether a cut link has been restored.
 const CUT_POLL: Duration = Duration::from_millis(20);
+/// See `c/region_link.c`.
+const ENTERING: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+const LEAVING: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 
 #[derive(Default)]
 struct State {
@@ -84,7 +88,7 @@ impl Link {
         }
         // TCP's handshake takes a round trip.
         self.wait_until(Instant::now() + 2 * self.delay());
-        let server = TcpStream::connect(("127.0.0.1", port))?;
+        let server = connect_for(client.peer_addr()?, port)?;
         self.carry(client.try_clone()?, server.try_clone()?)?;
         self.carry(server, client.try_clone()?)
     }
@@ -114,4 +118,19 @@ impl Link {
         });
         Ok(())
     }
+}
+
+fn connect_for(client: SocketAddr, port: u16) -> io::Result<TcpStream> {
+    let socket = net::socket_with(
+        AddressFamily::INET,
+        SocketType::STREAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
+    if client.ip() == ENTERING {
+        net::sockopt::set_socket_reuseaddr(&socket, true)?;
+        net::bind(&socket, &SocketAddr::from((LEAVING, client.port())))?;
+    }
+    net::connect(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
+    Ok(socket.into())
 }

@@ -55,6 +55,21 @@ pub fn connect(uri: &str) -> Client {
     sql::connect(&without_tls(uri))
 }
 
+/// Adds `--json database ARGUMENTS` to `quorumctl`, and returns its result or its error message.
+pub fn run_database<T: DeserializeOwned>(mut quorumctl: Command, arguments: &[&str]) -> Result<T, String> {
+    let output = quorumctl
+        .args(["--json", "database"])
+        .args(arguments)
+        .output()
+        .expect("run quorumctl");
+    let text = String::from_utf8_lossy(&output.stdout);
+    if !output.status.success() {
+        return Err(format!("{text}{}", String::from_utf8_lossy(&output.stderr)));
+    }
+    let json = if text.trim().is_empty() { "null" } else { &text };
+    Ok(serde_json::from_str(json).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {text}")))
+}
+
 /// All processes are killed on drop. Under root, computes run as `nobody`.
 pub struct Service {
     /// A change of flags takes effect at the next start of the supervisor or a gateway.
@@ -181,18 +196,7 @@ impl Service {
 
     /// Runs `quorumctl --json database ARGUMENTS`, and returns its result or its error message.
     pub fn try_database<T: DeserializeOwned>(&self, arguments: &[&str]) -> Result<T, String> {
-        let output = self
-            .quorumctl()
-            .args(["--json", "database"])
-            .args(arguments)
-            .output()
-            .expect("run quorumctl");
-        let text = String::from_utf8_lossy(&output.stdout);
-        if !output.status.success() {
-            return Err(format!("{text}{}", String::from_utf8_lossy(&output.stderr)));
-        }
-        let json = if text.trim().is_empty() { "null" } else { &text };
-        Ok(serde_json::from_str(json).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {text}")))
+        run_database(self.quorumctl(), arguments)
     }
 
     /// Runs `quorumctl --json database ARGUMENTS`.

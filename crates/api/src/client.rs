@@ -4,8 +4,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use reqwest::header::CONTENT_TYPE;
-use reqwest::{Certificate, Method, Url, redirect};
+use reqwest::header::{CONTENT_TYPE, HeaderMap};
+use reqwest::{Certificate, Method, StatusCode, Url, redirect};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -129,6 +129,29 @@ impl Client {
         let request = self.http.request(method, format!("{}{path}", self.url));
         self.exchange_with(request.body(body), |body| Some(body.to_vec()))
             .await
+    }
+
+    /// Passes on another client's request, with that client's token, and returns any answer.
+    #[doc(hidden)]
+    pub async fn forward(
+        &self,
+        method: Method,
+        path: &str,
+        headers: HeaderMap,
+        body: Vec<u8>,
+    ) -> Result<(StatusCode, HeaderMap, Vec<u8>), ClientError> {
+        let exchange = async {
+            let request = self.http.request(method, format!("{}{path}", self.url));
+            let response = request.headers(headers).body(body).send().await?;
+            let (status, headers) = (response.status(), response.headers().clone());
+            Ok((status, headers, response.bytes().await?.to_vec()))
+        };
+        exchange
+            .await
+            .map_err(|error: reqwest::Error| ClientError::NoAnswer {
+                url: self.url.clone(),
+                reason: root_cause(&error),
+            })
     }
 
     async fn exchange<T: DeserializeOwned>(

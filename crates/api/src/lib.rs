@@ -11,6 +11,7 @@ mod lifecycle;
 mod locale;
 mod name;
 mod operation;
+mod placement;
 mod policy;
 mod pools;
 mod problem;
@@ -43,6 +44,8 @@ pub use locale::{CreateRequest, Locale};
 pub use name::{DatabaseName, READER_SUFFIX};
 #[doc(hidden)]
 pub use operation::{Awaited, Dump, Operation, OperationState, Plan, StartOperation};
+#[doc(hidden)]
+pub use placement::{Placement, REGION_SLOTS, slot_of};
 pub use policy::{Activity, Bounds, Policy, PolicyChange, parse_network};
 #[doc(hidden)]
 pub use pools::{POOL_SUFFIX, PoolOrders, PoolReport, PoolState};

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use crate::{Access, Database, DatabaseName, Operation};
+use crate::{Access, Database, DatabaseName, Operation, Placement};
 
 /// A database as the API returns it. OpenAPI describes this under the name `Database`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -57,6 +57,8 @@ pub struct Lifecycle {
     pub owner_generation: u64,
     /// The times in UTC at which it is restarted for new parameters, minor releases and images. Without it, that happens immediately.
     pub maintenance_window: Option<String>,
+    /// Absent if the supervisor runs computes in only one region.
+    pub placement: Option<Placement>,
 }
 
 /// Marks the data that an operation has replaced. It can be branched, but never runs again.
@@ -82,6 +84,9 @@ pub struct LifecycleChange {
     pub local_disk_bytes: Option<u64>,
     /// Times in UTC, such as `03:00-04:00` or `sat,sun 23:00-01:00`, or `none`.
     pub maintenance_window: Option<String>,
+    /// The regions of its computes, the writer's first, or none for the default. A running writer is moved by a planned failover.
+    #[schema(max_items = 3)]
+    pub regions: Option<Vec<String>>,
 }
 
 /// A database that only the archive has.

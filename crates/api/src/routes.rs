@@ -32,6 +32,11 @@ pub struct RegionRoutes {
     /// Whether a database without a route may be in another region.
     #[serde(default)]
     pub knows_other_regions: bool,
+    /// The number of the gateway's region, if computes run in several.
+    pub own_region: Option<u32>,
+    /// The hosts in URIs after the first.
+    #[serde(default)]
+    pub other_hosts: Vec<String>,
 }
 
 /// A certificate and its key, as PEM.

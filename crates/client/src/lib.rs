@@ -105,6 +105,8 @@ pub use import_origin::ImportOrigin;
 pub use keep_readable::{KeptAt, PositionKeeper};
 pub use locate::{LocateError, LocatedVolume, highest_membership, locate_volume};
 pub use log_end::{LogEnd, observe_log_end};
+#[doc(hidden)]
+pub use name_lock::MajorityLock;
 pub use name_lock::{NameLockError, with_name_lock};
 #[doc(hidden)]
 pub use node_archives::{NodeArchive, archive_now, node_archives};

@@ -21,6 +21,9 @@ const EXTEND_INTERVAL: Duration = Duration::from_secs(2);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest random pause between two attempts.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// How long a [`MajorityLock`] waits for each answer: while its outcome is open, and afterwards.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+const LAST_ANSWERS: Duration = Duration::from_millis(200);
 
 /// Why a name was not locked.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -40,15 +43,7 @@ pub async fn with_name_lock<T>(
     name: &VolumeName,
     work: impl Future<Output = T>,
 ) -> Result<T, NameLockError> {
-    let nodes = config
-        .nodes
-        .iter()
-        .map(|address| NodeAdmin::new(address, &config.transport));
-    let lock = NameLock {
-        nodes: nodes.collect::<Result<_, _>>()?,
-        name,
-        holder: Uuid::new_v4(),
-    };
+    let lock = NameLock::new(config, name.clone(), Uuid::new_v4())?;
     let deadline = Instant::now() + LOCK_TIMEOUT;
     while !lock.take().await {
         lock.release().await;
@@ -65,20 +60,70 @@ pub async fn with_name_lock<T>(
     Ok(outcome)
 }
 
-struct NameLock<'a> {
+/// The lock of a name that counts only on more than half of the configured nodes, so that a partition gives it to one side at most.
+pub struct MajorityLock(NameLock);
+
+impl MajorityLock {
+    /// How long the nodes keep it.
+    pub const LIFETIME: Duration = Duration::from_secs(10);
+
+    /// # Errors
+    /// An address is invalid.
+    pub fn new(config: &ClientConfig, name: VolumeName, holder: Uuid) -> Result<MajorityLock, ConfigError> {
+        NameLock::new(config, name, holder).map(MajorityLock)
+    }
+
+    /// Takes or extends the lock. After a failure, some nodes may have granted it.
+    pub async fn take(&self) -> bool {
+        let (count, mut answers) = (self.0.nodes.len(), self.0.ask());
+        let (mut grants, mut others, mut limit) = (0, 0, ANSWER_TIMEOUT);
+        while let Ok(Some(is_granted)) = timeout(limit, answers.next()).await {
+            match is_granted {
+                Some(true) => grants += 1,
+                _ => others += 1,
+            }
+            if grants > count / 2 || others >= count.div_ceil(2) {
+                limit = LAST_ANSWERS;
+            }
+        }
+        grants > count / 2
+    }
+
+    pub async fn release(&self) {
+        self.0.release().await;
+    }
+}
+
+struct NameLock {
     nodes: Vec<NodeAdmin>,
-    name: &'a VolumeName,
+    name: VolumeName,
     holder: Uuid,
 }
 
-impl NameLock<'_> {
-    /// Returns whether no node has refused. After a majority has answered, the others get only a moment longer.
-    async fn take(&self) -> bool {
-        let mut answers = FuturesUnordered::from_iter(
+impl NameLock {
+    fn new(config: &ClientConfig, name: VolumeName, holder: Uuid) -> Result<NameLock, ConfigError> {
+        let nodes = config
+            .nodes
+            .iter()
+            .map(|address| NodeAdmin::new(address, &config.transport));
+        Ok(NameLock {
+            nodes: nodes.collect::<Result<_, _>>()?,
+            name,
+            holder,
+        })
+    }
+
+    fn ask(&self) -> FuturesUnordered<impl Future<Output = Option<bool>>> {
+        FuturesUnordered::from_iter(
             self.nodes
                 .iter()
-                .map(|node| node.lock_name(self.name, self.holder, false)),
-        );
+                .map(|node| node.lock_name(&self.name, self.holder, false)),
+        )
+    }
+
+    /// Returns whether no node has refused. After a majority has answered, the others get only a moment longer.
+    async fn take(&self) -> bool {
+        let mut answers = self.ask();
         let (mut grants, mut limit) = (Vec::new(), Duration::MAX);
         while let Ok(Some(is_granted)) = timeout(limit, answers.next()).await {
             grants.extend(is_granted);
@@ -92,7 +137,7 @@ impl NameLock<'_> {
     async fn keep(&self, node: &NodeAdmin) {
         loop {
             sleep(EXTEND_INTERVAL).await;
-            node.lock_name(self.name, self.holder, false).await;
+            node.lock_name(&self.name, self.holder, false).await;
         }
     }
 
@@ -100,7 +145,7 @@ impl NameLock<'_> {
         let calls = self
             .nodes
             .iter()
-            .map(|node| node.lock_name(self.name, self.holder, true));
+            .map(|node| node.lock_name(&self.name, self.holder, true));
         // On a node that does not answer, the lock expires.
         drop(timeout(GRACE, join_all(calls)).await);
     }

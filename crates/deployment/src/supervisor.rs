@@ -102,6 +102,23 @@ impl Supervisor {
         self.process().start(command.args(flags), &Account::caller())
     }
 
+    /// Returns the flags for one of the supervisors of several regions.
+    #[doc(hidden)]
+    pub fn region_flags(names: &[&str], all: &[Supervisor], own: usize) -> Vec<String> {
+        let urls = Vec::from_iter(
+            names
+                .iter()
+                .zip(all)
+                .map(|(name, it)| format!("{name}={}", it.url())),
+        );
+        let gateways = Vec::from_iter(all.iter().map(|it| it.gateway().address()));
+        vec![
+            format!("--supervisors={}", urls.join(",")),
+            format!("--own-region={}", names[own]),
+            format!("--gateway={}", gateways.join(",")),
+        ]
+    }
+
     fn command(&self) -> Command {
         Account::caller().command(self.binaries.ours.join(self.process().program))
     }
@@ -222,6 +239,13 @@ impl Supervisor {
     /// # Errors
     /// If any of these remains.
     pub fn discard(&self) -> Result<()> {
+        let killed = self.kill();
+        self.stop_computes().and(killed)
+    }
+
+    /// Kills the gateway, the supervisor and the computes, as the loss of their machine would. The accounts stay.
+    #[doc(hidden)]
+    pub fn kill(&self) -> Result<()> {
         self.gateway().stop(Signal::KILL);
         self.process().stop(Signal::KILL);
         let signal_all = |signal| {
@@ -232,7 +256,7 @@ impl Supervisor {
         signal_all(Signal::STOP);
         let discarded = self.servers().iter().try_for_each(Server::discard);
         signal_all(Signal::KILL);
-        self.stop_computes().and(discarded)
+        discarded
     }
 }
 

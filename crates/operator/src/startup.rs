@@ -104,7 +104,7 @@ async fn lead(client: Client, mut options: Options, checkpoint: Checkpoint, moni
         data_dir: data_dir.clone(),
         authority: Some(cluster.authority_dir()),
         nodes: options.cluster.nodes.clone(),
-        gateway_host: options.gateway.host.clone(),
+        gateway_host: options.gateway.hosts(),
         token_lifetime: options.token_lifetime,
     })?);
     let authority = fs::read_to_string(cluster.keys_dir().join("ca.pem"))?;

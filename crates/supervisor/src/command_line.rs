@@ -66,6 +66,31 @@ pub struct Flags {
     /// The storage nodes of another region, for followers; repeat the flag, or separate regions by ';'
     #[arg(long, env = "QUORUM_SUPERVISOR_REGION", value_name = "NAME=HOST:PORT,…", value_delimiter = ';', value_parser = parse_region)]
     pub region: Vec<(String, Vec<String>)>,
+    /// The supervisors of all regions that run computes on these nodes, including this one; databases prefer the first
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_SUPERVISORS",
+        value_name = "REGION=URL,…",
+        value_delimiter = ','
+    )]
+    #[arg(value_parser = parse_supervisor, requires = "own_region")]
+    pub supervisors: Vec<(String, String)>,
+    /// This supervisor's region among --supervisors
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_OWN_REGION",
+        value_name = "REGION",
+        requires = "supervisors"
+    )]
+    pub own_region: Option<String>,
+    /// Verify the other supervisors' HTTPS with this authority instead of the system's
+    #[arg(
+        long,
+        env = "QUORUM_SUPERVISOR_SUPERVISORS_CA",
+        value_name = "FILE",
+        requires = "supervisors"
+    )]
+    pub supervisors_ca: Option<PathBuf>,
     /// The address of API and console; any but a loopback address requires --tls-cert
     #[arg(
         long,
@@ -93,7 +118,7 @@ pub struct Flags {
         requires = "tls_cert"
     )]
     pub tls_key: Option<PathBuf>,
-    /// The address at which clients reach the gateways, for URIs and certificates
+    /// The address at which clients reach the gateways, for URIs and certificates; separate those of several regions by commas
     #[arg(
         long,
         env = "QUORUM_SUPERVISOR_GATEWAY",
@@ -193,6 +218,14 @@ pub fn parse_region(text: &str) -> Result<(String, Vec<String>)> {
     let parts = text.split_once('=').filter(|(name, _)| !name.trim().is_empty());
     let (name, nodes) = parts.ok_or_else(|| anyhow::anyhow!("expected NAME=HOST:PORT,…"))?;
     Ok((name.trim().to_owned(), client::ClientConfig::parse(nodes)?.nodes))
+}
+
+fn parse_supervisor(text: &str) -> Result<(String, String)> {
+    let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
+    let parts = text.split_once('=').filter(|(name, _)| is_name(name.trim()));
+    let (name, url) = parts
+        .ok_or_else(|| anyhow::anyhow!("expected REGION=URL, such as east=https://east.example:7180"))?;
+    Ok((name.trim().to_owned(), api::parse_url(url.trim())?))
 }
 
 fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, &'static str> {

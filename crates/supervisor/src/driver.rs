@@ -11,6 +11,17 @@ use types::{PgMajor, VolumeId};
 
 use crate::decide::Slot;
 
+/// A region in which a driver can run computes.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Debug)]
+pub struct Region {
+    pub name: String,
+    /// Whether the driver reaches it. With `None`, the region counts as lost while its storage nodes are silent.
+    pub is_up: Option<bool>,
+    /// Whether a database that names no regions has computes there.
+    pub is_default: bool,
+}
+
 /// Runs computes, as processes or as pods. Computes outlive their driver, and a new driver has adopted them before its first call.
 #[async_trait]
 pub trait Driver: Send + Sync {
@@ -74,6 +85,24 @@ pub trait Driver: Send + Sync {
     #[doc(hidden)]
     async fn configure_with(&self, slot: Slot, setup: &Setup) -> Result<(), Problem> {
         self.configure(slot, &setup.spec).await
+    }
+
+    /// Returns the regions, if there are several. A slot divided by [`api::REGION_SLOTS`] is a position in this list, from 1 on.
+    #[doc(hidden)]
+    fn regions(&self) -> Vec<Region> {
+        Vec::new()
+    }
+
+    /// Waits until a region has come or gone, or has unexpected computes. It has one caller.
+    #[doc(hidden)]
+    async fn changed(&self) {
+        std::future::pending().await
+    }
+
+    /// Returns the volumes for which the driver keeps anything, if it may have missed a call of [`Driver::forget`].
+    #[doc(hidden)]
+    async fn volumes(&self) -> Vec<VolumeId> {
+        Vec::new()
     }
 
     /// Whether somebody else is about to end a compute, so that it must be replaced now.

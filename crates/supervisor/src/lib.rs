@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  http ──▶ service ──▶ decide      which computes should exist, and how volumes grow; no I/O
-//!              ├──────▶ driver      agents and their servers: `processes`, or the operator's pods
+//!              ├──────▶ driver      agents and their servers: `processes`, those of `peers` in other regions, or the operator's pods
 //!              ├──────▶ volumes     the storage nodes, which also keep each database's record
 //!              └──────▶ keys        passwords, certificates, tokens
 //! ```
@@ -15,6 +15,7 @@ pub mod driver;
 pub mod http;
 pub mod keys;
 mod lifecycle;
+mod peers;
 pub mod processes;
 pub mod record;
 pub mod service;

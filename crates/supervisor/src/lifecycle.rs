@@ -37,6 +37,9 @@ pub struct Lifecycle {
     pub allows_direct_clients: Option<bool>,
     pub local_disk_bytes: Option<u64>,
     pub maintenance_window: Option<String>,
+    /// Those of its computes, the preferred one first. Without any, it has the driver's default.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<String>,
 }
 
 /// The numbers from which secrets are derived, apart from the URI's password. They only grow.
@@ -70,6 +73,7 @@ impl Lifecycle {
             allows_direct_clients: self.allows_direct_clients,
             local_disk_bytes: self.local_disk_bytes,
             maintenance_window: self.maintenance_window.clone(),
+            regions: self.regions.clone(),
             ..Lifecycle::default()
         }
     }

@@ -17,11 +17,13 @@ use crate::command_line::Flags;
 use crate::decide::growth::GrowthSettings;
 use crate::http;
 use crate::keys::{self, Keys};
+use crate::peers::{self, AllRegions, Election, Group};
 use crate::processes::{self, Processes};
 use crate::service::{Parts, Service};
 use crate::volumes::{self, Volumes};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+const DISCOVERY_PAUSE: Duration = Duration::from_secs(1);
 
 pub async fn run(flags: Flags) -> Result<()> {
     let (listen, tls) = (flags.listen, flags.tls_cert.clone().zip(flags.tls_key.clone()));
@@ -41,7 +43,14 @@ pub async fn run(flags: Flags) -> Result<()> {
         ),
         None => None,
     };
-    let parts = assemble(flags)?;
+    let peers = flags.own_region.as_ref().map(|own_region| peers::Options {
+        own_region: own_region.trim().to_owned(),
+        supervisors: flags.supervisors.clone(),
+        authority: flags.supervisors_ca.clone(),
+        compute_host: flags.compute_host.clone(),
+    });
+    peers.iter().try_for_each(peers::Options::check)?;
+    let (parts, processes) = assemble(flags)?;
     let listener = TcpListener::bind(listen)
         .await
         .with_context(|| format!("cannot listen on {listen}"))?;
@@ -55,15 +64,82 @@ pub async fn run(flags: Flags) -> Result<()> {
     }
     tracing::info!(%listen, admin_token_file = %options.admin_token.display(), "serving the API and the console");
     let mut terminate = signal(SignalKind::terminate())?;
+    let stopped = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    };
+    let group = peers
+        .map(|peers| Group::new(peers, &parts.keys, processes))
+        .transpose()?;
     notify_systemd();
-    let service = Service::run(parts);
+    let Some(group) = group else {
+        let service = Service::run(parts);
+        if let Some(listener) = metrics {
+            let service = service.clone();
+            tokio::spawn(http::metrics::serve(listener, move || Some(service.clone())));
+        }
+        return tokio::select! {
+            result = http::serve(listener, service.clone(), Arc::new(service), options) => result,
+            () = stopped => Ok(()),
+        };
+    };
     if let Some(listener) = metrics {
-        tokio::spawn(http::metrics::serve(listener, service.clone()));
+        let group = Arc::clone(&group);
+        tokio::spawn(http::metrics::serve(listener, move || {
+            group.service.get().cloned()
+        }));
     }
+    let front = http::Front::new(Arc::clone(&group), options, parts.keys.has_strict_defaults());
+    let election = Election::new(Arc::clone(&group), &parts.keys)?;
+    let outcome = tokio::select! {
+        result = Arc::clone(&front).serve(listener) => result,
+        result = stand_by_and_lead(&group, &election, &front, parts) => result,
+        () = stopped => Ok(()),
+    };
+    election.resign().await;
+    outcome
+}
+
+/// Returns only with an error. A leader that loses its lock starts again as a standby.
+async fn stand_by_and_lead(
+    group: &Arc<Group>,
+    election: &Election,
+    front: &http::Front,
+    parts: Parts,
+) -> Result<()> {
+    // After an upgrade of the package, the path would name the deleted file.
+    let program = std::env::current_exe()?;
+    group.poll().await;
+    tokio::spawn(Arc::clone(group).keep_polling());
+    tracing::info!("standing by for the region {}", group.own_region());
+    let (keys, volumes) = (Arc::clone(&parts.keys), parts.volumes.clone());
+    let taken_at = tokio::select! {
+        taken_at = election.win(&keys) => taken_at,
+        never = volumes.keep_catalog() => match never {},
+    };
+    tracing::info!("this supervisor leads");
+    let leading = async {
+        // The last leader may have given a name to another volume since the last survey.
+        while let Err(problem) = volumes.discover().await {
+            tracing::warn!(%problem, "cannot list the volumes");
+            tokio::time::sleep(DISCOVERY_PAUSE).await;
+        }
+        let service = Service::run(Parts {
+            driver: Arc::new(AllRegions(Arc::clone(group))),
+            awake: group.last_awake(),
+            ..parts
+        });
+        front.lead(group.service.get_or_init(|| service).clone())?;
+        std::future::pending().await
+    };
     tokio::select! {
-        result = http::serve(listener, service.clone(), Arc::new(service), options) => result,
-        _ = terminate.recv() => Ok(()),
-        _ = tokio::signal::ctrl_c() => Ok(()),
+        failure = leading => failure,
+        () = election.keep(&keys, taken_at) => {
+            tracing::warn!("too few storage nodes confirm that this supervisor leads: it starts again as a standby");
+            peers::restart(&program)
+        }
     }
 }
 
@@ -95,7 +171,7 @@ fn lock(data_dir: &Path) -> Result<File> {
     }
 }
 
-fn assemble(flags: Flags) -> Result<Parts> {
+fn assemble(flags: Flags) -> Result<(Parts, Processes)> {
     let optional = |path: Option<PathBuf>| path.map(absolute).transpose();
     let (data_dir, authority) = (absolute(flags.data_dir)?, optional(flags.authority)?);
     let keys = Arc::new(Keys::open(keys::Options {
@@ -107,7 +183,7 @@ fn assemble(flags: Flags) -> Result<Parts> {
         nodes: ClientConfig::parse(&flags.nodes.unwrap_or_default())
             .context("--nodes")?
             .nodes,
-        gateway_host: flags.gateway.host.clone(),
+        gateway_host: flags.gateway.hosts(),
         token_lifetime: flags.token_lifetime,
     })?);
     if let Some(user) = &flags.gateway_user {
@@ -153,15 +229,17 @@ fn assemble(flags: Flags) -> Result<Parts> {
     fs::create_dir_all(&usage_dir).with_context(|| format!("cannot create {}", usage_dir.display()))?;
     let volumes = Volumes::new(Arc::clone(&keys), volumes)?;
     volumes.name_regions(flags.region);
-    Ok(Parts {
+    let processes = Processes::open(processes, !flags.shared_account)?;
+    let parts = Parts {
         volumes,
-        driver: Arc::new(Processes::open(processes, !flags.shared_account)?),
+        driver: Arc::new(processes.clone()),
         keys,
         usage_dir,
         awake: None,
         gateway: flags.gateway,
         compute_host: Some(flags.compute_host),
-    })
+    };
+    Ok((parts, processes))
 }
 
 fn sibling(program: &str) -> Result<PathBuf> {

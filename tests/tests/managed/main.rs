@@ -16,3 +16,4 @@ mod life;
 mod patching;
 mod pooling;
 mod simulated_operator;
+mod three_regions;

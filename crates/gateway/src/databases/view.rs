@@ -19,6 +19,8 @@ pub struct Server {
     pub port: u16,
     /// `None` if only the supervisor has named the server. It may spell the host in another way than the server does.
     pub epoch: Option<u64>,
+    /// The number of its region, as the name of a managed compute has it.
+    pub region: Option<u32>,
 }
 
 impl Server {
@@ -27,15 +29,19 @@ impl Server {
             Ok(host) => format!("[{host}]:{port}"),
             Err(_) => format!("{host}:{port}"),
         };
-        Server { address, port, epoch }
+        Server {
+            address,
+            port,
+            epoch,
+            region: None,
+        }
     }
 
     fn of(report: &ServerReport) -> Option<Server> {
-        Some(Server::new(
-            report.host.as_ref()?,
-            report.port,
-            Some(report.epoch),
-        ))
+        Some(Server {
+            region: api::slot_of(&report.name).map(|slot| slot / api::REGION_SLOTS),
+            ..Server::new(report.host.as_ref()?, report.port, Some(report.epoch))
+        })
     }
 
     /// Compares addresses, not identities: a new compute may have accepted a client at the address of a listed one.
@@ -113,6 +119,14 @@ impl View {
         self.lookup_problem = None;
         if self.writer.is_some() {
             self.wake_problem = None;
+        }
+    }
+
+    /// Drops the replicas of other regions, if this one has a replica or the writer.
+    pub fn keep_near(&mut self, region: u32) {
+        let is_near = |server: &Server| server.region == Some(region);
+        if self.replicas.iter().chain(&self.writer).any(is_near) {
+            self.replicas.retain(is_near);
         }
     }
 

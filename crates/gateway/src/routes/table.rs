@@ -182,8 +182,9 @@ impl Table {
 
     fn split_host(&self, host: &str) -> Option<Endpoint> {
         let (label, domain) = host.trim_end_matches('.').split_once('.')?;
+        let mut hosts = self.source.other_hosts.iter().chain([&self.source.routes.host]);
         Endpoint::parse(label)
-            .filter(|_| domain.eq_ignore_ascii_case(self.source.routes.host.trim_end_matches('.')))
+            .filter(|_| hosts.any(|host| domain.eq_ignore_ascii_case(host.trim_end_matches('.'))))
     }
 }
 
@@ -250,6 +251,8 @@ mod tests {
         Table::new(api::RegionRoutes {
             routes,
             knows_other_regions: false,
+            own_region: None,
+            other_hosts: vec!["west.example".into()],
         })
         .unwrap()
     }

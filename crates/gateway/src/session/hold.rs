@@ -138,11 +138,26 @@ impl Hold<'_> {
         let mut pause = FIRST_PAUSE;
         loop {
             let mut views = self.visit.database.view.subscribe();
-            let view = views.borrow_and_update().clone();
+            let mut view = views.borrow_and_update().clone();
+            let region = self
+                .gateway
+                .routes
+                .table()
+                .and_then(|table| table.source.own_region);
+            if let Some(region) = region.filter(|_| destination.route.is_managed) {
+                view.keep_near(region);
+            }
             let login = Login::new(self.gateway, origin, startup.clone(), &destination, self.purpose)?;
             self.refuse_writer_of_follower(&destination).await?;
             if let Some(placement) = self.try_servers(&login, view).await? {
                 return Ok(placement);
+            }
+            // This region may be cut off. With this error, a driver that knows the other gateways tries the next.
+            if region.is_some() && self.visit.database.view.borrow().lookup_problem.is_some() {
+                self.visit.database.looked_up_since(self.began).await;
+                if self.visit.database.view.borrow().lookup_problem.is_some() {
+                    return Err(self.unavailable("too few storage nodes answer"));
+                }
             }
             self.request_writer(&destination).await?;
             drop(timeout(pause, views.changed()).await);

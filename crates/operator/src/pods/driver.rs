@@ -18,7 +18,7 @@ use kube::runtime::watcher;
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use supervisor::decide::Slot;
-use supervisor::driver::Driver;
+use supervisor::driver::{Driver, Region};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use types::{PgMajor, VolumeId};
@@ -220,6 +220,16 @@ impl Driver for Pods {
 
     async fn start(&self, slot: Slot, spec: &Spec, role: StartAs) -> Result<(), Problem> {
         self.start_with(slot, &spec.clone().into(), role).await
+    }
+
+    /// Without a choice, the scheduler spreads a database's pods.
+    fn regions(&self) -> Vec<Region> {
+        let region = |name: &String| Region {
+            name: name.clone(),
+            is_up: None,
+            is_default: false,
+        };
+        self.manifests.options.zone.iter().map(region).collect()
     }
 
     async fn start_with(&self, slot: Slot, setup: &Setup, role: StartAs) -> Result<(), Problem> {

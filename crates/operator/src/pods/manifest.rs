@@ -109,6 +109,11 @@ impl Manifests {
         merged.merge_from(self.template.clone());
         merged.merge_from(from_value(self.essentials(slot, spec, role)?)?);
         let mut pod = merged.spec.unwrap_or_default();
+        let position = (slot / api::REGION_SLOTS).checked_sub(1);
+        if let Some(zone) = position.and_then(|index| self.options.zone.get(index as usize)) {
+            let selector = pod.node_selector.get_or_insert_default();
+            selector.insert(self.options.zone_label.clone(), zone.clone());
+        }
         for machine in silent_machines {
             let elsewhere = json!({ "key": "metadata.name", "operator": "NotIn", "values": [machine] });
             let affinity = pod

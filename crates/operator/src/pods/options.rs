@@ -24,6 +24,22 @@ pub struct Options {
         default_value = "pg-quorum-computes"
     )]
     pub compute_owner: String,
+    /// The values of --zone-label in which a database can choose to run its computes
+    #[arg(
+        long,
+        env = "QUORUM_OPERATOR_ZONE",
+        value_name = "NAME",
+        value_delimiter = ','
+    )]
+    pub zone: Vec<String>,
+    /// The machines' label for their zone or region
+    #[arg(
+        long,
+        env = "QUORUM_OPERATOR_ZONE_LABEL",
+        value_name = "KEY",
+        default_value = "topology.kubernetes.io/zone"
+    )]
+    pub zone_label: String,
     /// A pod template (JSON) to merge into each compute's pod, whose container is named postgres
     #[arg(long, env = "QUORUM_OPERATOR_COMPUTE_TEMPLATE", value_name = "FILE")]
     pub compute_template: Option<PathBuf>,

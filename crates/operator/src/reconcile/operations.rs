@@ -180,6 +180,7 @@ impl Reconciler {
             || wanted.allows_direct_clients.is_some()
             || wanted.local_disk_bytes.is_some()
             || wanted.maintenance_window.is_some()
+            || wanted.regions.is_some()
         {
             self.service.change_lifecycle(name, wanted).await?;
         }

@@ -62,6 +62,10 @@ pub struct DatabaseSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 100))]
     pub maintenance_window: Option<String>,
+    /// Runs the writer in the first of these of the chart's zones, and a replica in each of the others. An empty list leaves that to the scheduler. Without this field, the database keeps its choice.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 3), inner(length(max = 63)))]
+    pub regions: Option<Vec<String>>,
     /// Any text. Each new value replaces the secrets that the database's superuser can read on its computes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 100))]
@@ -256,6 +260,7 @@ impl DatabaseSpec {
             allows_direct_clients: self.direct_clients,
             local_disk_bytes: self.local_disk.as_ref().map(Quota::bytes).transpose()?,
             maintenance_window: self.maintenance_window.clone(),
+            regions: self.regions.clone(),
         })
     }
 
@@ -268,6 +273,7 @@ impl DatabaseSpec {
         replace(&mut self.direct_clients, change.allows_direct_clients);
         replace(&mut self.local_disk, change.local_disk_bytes.map(Quota::from));
         replace(&mut self.maintenance_window, change.maintenance_window.clone());
+        replace(&mut self.regions, change.regions.clone());
         self
     }
 

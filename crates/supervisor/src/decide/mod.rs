@@ -7,6 +7,7 @@
 
 mod backoff;
 pub mod growth;
+mod placement;
 mod planner;
 mod replicas;
 mod rollout;
@@ -66,8 +67,8 @@ impl Situation<'_> {
             .filter(move |(slot, _)| Some(*slot) != writer)
     }
 
-    fn free_slot(&self) -> Slot {
-        (1..Slot::MAX)
+    fn free_slot(&self, region: u32) -> Slot {
+        (region * api::REGION_SLOTS + 1..Slot::MAX)
             .find(|slot| !self.computes.contains_key(slot))
             .expect("a database has few computes")
     }

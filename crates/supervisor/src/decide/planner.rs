@@ -7,6 +7,7 @@ use agent::messages::{Order, Phase, StartAs};
 use quorum::Monotonic;
 
 use super::backoff::{Backoff, STABLE_AFTER};
+use super::placement::Placement;
 use super::replicas::Replicas;
 use super::sleep::Idleness;
 use super::{Command, Lease, Situation, Slot};
@@ -46,6 +47,7 @@ pub struct Planner {
     backoff: Backoff,
     idleness: Idleness,
     replicas: Replicas,
+    placement: Placement,
 }
 
 impl Planner {
@@ -59,6 +61,12 @@ impl Planner {
 
     pub fn is_awake(&self) -> bool {
         self.is_awake
+    }
+
+    /// Sets the numbers of the regions in which computes can start, the preferred one first.
+    #[doc(hidden)]
+    pub fn place(&mut self, regions: Vec<u32>) {
+        self.placement = Placement(regions);
     }
 
     /// Counts a command like a login.
@@ -132,7 +140,11 @@ impl Planner {
         if situation.computes.is_empty() {
             self.is_restarting = false;
             if self.is_falling_asleep || !self.is_awake || !situation.may_run {
-                *self = Planner::new(false);
+                let placement = std::mem::take(&mut self.placement);
+                *self = Planner {
+                    placement,
+                    ..Planner::new(false)
+                };
             }
         }
         self.is_follower = situation.is_follower;
@@ -256,7 +268,7 @@ impl Planner {
             self.idleness.fall_asleep(situation, writer)
         } else {
             self.is_falling_asleep = false;
-            self.replicas.decide(situation, writer)
+            self.replicas.decide(situation, writer, &self.placement)
         }
     }
 
@@ -272,7 +284,8 @@ impl Planner {
         {
             return None;
         }
-        let slot = *self.writer.insert(situation.free_slot());
+        let slot = self.placement.writer_slot(situation, self.backoff.failures);
+        self.writer = Some(slot);
         Some(Command::Start(slot, StartAs::Writer))
     }
 

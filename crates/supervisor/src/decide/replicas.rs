@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use agent::messages::{Order, Phase, Report, StartAs};
+use api::REGION_SLOTS;
 use quorum::Monotonic;
 
 use super::backoff::{Backoff, STABLE_AFTER};
+use super::placement::Placement;
 use super::rollout::Rollout;
 use super::scaling::Scaling;
 use super::{Command, Situation, Slot};
@@ -27,15 +29,28 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    /// A follower has no `writer`, and at least one replica.
-    pub fn decide(&mut self, situation: &Situation<'_>, writer: Option<Slot>) -> Vec<Command> {
+    /// A follower has no `writer`, and at least one replica. The replicas that regions need count among the policy's.
+    pub fn decide(
+        &mut self,
+        situation: &Situation<'_>,
+        writer: Option<Slot>,
+        placement: &Placement,
+    ) -> Vec<Command> {
         let (now, mut bounds) = (situation.now, situation.policy.replicas);
-        bounds.min = bounds.min.max(writer.is_none().into());
+        let mut lacking = placement.replica_regions(situation, writer);
+        bounds.min = bounds.min.max(writer.is_none().into()).max(lacking.len() as u32);
         let limits = writer.map(|writer| situation.computes[&writer].limits);
         let is_serving = |report: &Report| report.phase != Phase::Stopping && !report.is_draining;
         let mut serving = Vec::from_iter(situation.others(writer).filter(|(_, report)| is_serving(report)));
         // The first ones may take over, and the last ones are drained.
-        serving.sort_by_key(|(_, report)| (report.phase != Phase::Replica, report.is_outdated));
+        let fitness = |report: &Report| (report.phase != Phase::Replica, report.is_outdated);
+        serving.sort_by_key(|(_, report)| fitness(report));
+        let mut needed = BTreeSet::new();
+        lacking.retain(|region| {
+            let best = serving.iter().find(|(slot, _)| slot / REGION_SLOTS == *region);
+            best.map(|(slot, _)| needed.insert(*slot)).is_none()
+        });
+        serving.sort_by_key(|(slot, report)| (fitness(report), !needed.contains(slot)));
         let is_writer_outdated = writer.is_some_and(|writer| situation.computes[&writer].is_outdated);
         let target = self
             .scaling
@@ -66,12 +81,12 @@ impl Replicas {
         if commands.is_empty()
             && let Some(writer) = writer
         {
-            commands.extend(self.rollout.promote(situation, writer));
+            commands.extend(self.rollout.promote(situation, writer, placement));
         }
         let needs_spare = Rollout::needs_spare(situation, writer, target);
-        if serving.len() < target || needs_spare {
+        if serving.len() < target || needs_spare || !lacking.is_empty() {
             self.incomplete_at = now;
-            let is_required = serving.len() < bounds.min as usize;
+            let is_required = serving.len() < bounds.min as usize || !lacking.is_empty();
             let has_room = situation.others(writer).count() < bounds.max as usize;
             if (is_required || situation.needs_replica || needs_spare || has_room)
                 && self.backoff.is_over(
@@ -79,7 +94,13 @@ impl Replicas {
                     situation.needs_replica || (writer.is_none() && situation.is_wanted),
                 )
             {
-                let slot = situation.free_slot();
+                // While replicas are too few, one in another region is better than none.
+                let failures = if serving.len() < target {
+                    self.backoff.failures
+                } else {
+                    0
+                };
+                let slot = placement.replica_slot(situation, failures);
                 if !is_required {
                     self.added.insert(slot);
                 }

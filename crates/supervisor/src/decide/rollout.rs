@@ -8,6 +8,7 @@ use std::time::Duration;
 use agent::messages::{Order, Phase, Report};
 use quorum::Monotonic;
 
+use super::placement::Placement;
 use super::{Command, Situation, Slot};
 
 /// How long a successor must have been ready.
@@ -37,15 +38,25 @@ impl Rollout {
     }
 
     /// Returns the order for the failover, when only the writer is outdated.
-    pub fn promote(&mut self, situation: &Situation<'_>, writer: Slot) -> Option<Command> {
+    pub fn promote(
+        &mut self,
+        situation: &Situation<'_>,
+        writer: Slot,
+        placement: &Placement,
+    ) -> Option<Command> {
         if !situation.computes[&writer].is_outdated {
             *self = Rollout::default();
             return None;
         }
         let (now, earlier) = (situation.now, self.ready_since.take());
+        // A replica in the preferred region is worth waiting for.
         let (successor, _) = situation
             .others(writer)
-            .find(|(_, report)| is_current_replica(report))?;
+            .filter(|(_, report)| {
+                is_current_replica(report) || (report.phase == Phase::Starting && !report.is_unreachable)
+            })
+            .min_by_key(|(slot, report)| (placement.rank(*slot), !is_current_replica(report)))
+            .filter(|(_, report)| is_current_replica(report))?;
         if situation.needs_replica || situation.others(writer).any(|(_, report)| report.is_outdated) {
             return None;
         }

@@ -72,7 +72,6 @@ pub async fn serve_with_store(
     options: Options,
     store: Option<Arc<dyn TokenStore>>,
 ) -> Result<()> {
-    let tls = options.tls.map(acceptor).transpose()?;
     let audit = AuditLog::new(service.data_dir(), store.is_some());
     let tokens = Tokens::new(
         options.admin_token,
@@ -80,7 +79,16 @@ pub async fn serve_with_store(
         service.has_strict_defaults(),
         store,
     );
-    let router = router(service, changes, tokens, audit)?;
+    accept(listener, options.tls, router(service, changes, tokens, audit)?).await
+}
+
+/// Serves forever. Each request gets its connection's [`Admission`].
+pub(super) async fn accept(
+    listener: TcpListener,
+    tls: Option<(PathBuf, PathBuf)>,
+    router: Router,
+) -> Result<()> {
+    let tls = tls.map(acceptor).transpose()?;
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let (stream, client) = match listener.accept().await {

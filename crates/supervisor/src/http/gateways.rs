@@ -1,10 +1,10 @@
 //! The routes for gateways. The comments on the handlers are their descriptions in OpenAPI.
 
 use api::{PoolOrders, PoolReport, Problem, RegionRoutes, Routes, Woken};
-use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::Uri;
+use axum::{Extension, Json};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -22,6 +22,10 @@ pub fn router() -> OpenApiRouter<Service> {
         .routes(routes!(report_pools))
 }
 
+/// The number of the region whose supervisor has received a request.
+#[derive(Clone)]
+pub struct GatewayRegion(pub Option<u32>);
+
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct RoutesQuery {
@@ -34,7 +38,11 @@ struct RoutesQuery {
 /// List the routes to all databases.
 #[utoipa::path(get, path = "/v1/gateway/routes", params(RoutesQuery),
     security(("gateway" = [])), responses((status = OK, body = Routes), Failure))]
-async fn list_routes(State(service): State<Service>, uri: Uri) -> Answer<RegionRoutes> {
+async fn list_routes(
+    State(service): State<Service>,
+    region: Option<Extension<GatewayRegion>>,
+    uri: Uri,
+) -> Answer<RegionRoutes> {
     let Query(RoutesQuery { known, gateway }) =
         Query::try_from_uri(&uri).map_err(|_| Problem::invalid("invalid query: expected known=VERSION"))?;
     let routes = match gateway.filter(|name| name.len() <= 300 && !name.contains(char::is_control)) {
@@ -44,6 +52,8 @@ async fn list_routes(State(service): State<Service>, uri: Uri) -> Answer<RegionR
     Ok(Json(RegionRoutes {
         routes,
         knows_other_regions: service.knows_other_regions(),
+        own_region: region.and_then(|Extension(GatewayRegion(number))| number),
+        other_hosts: service.other_gateway_hosts(),
     }))
 }
 

@@ -38,6 +38,22 @@ impl Admission {
         }
     }
 
+    /// Returns the admission of the same connection, for a request that another supervisor has forwarded.
+    pub fn on_behalf_of(&self, address: IpAddr) -> Admission {
+        Admission {
+            address,
+            ..self.clone()
+        }
+    }
+
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    pub fn grant(&self) {
+        self.is_granted.store(true, Ordering::Relaxed);
+    }
+
     pub fn is_granted(&self) -> bool {
         self.is_granted.load(Ordering::Relaxed)
     }
@@ -154,7 +170,7 @@ pub async fn admit(
         Ok(token) => token,
         Err(rejection) => return reject(&trail, rejection),
     };
-    admission.is_granted.store(true, Ordering::Relaxed);
+    admission.grant();
     let caller = Caller::new(guard.service.clone(), token, trail.clone());
     let path = request.uri().path().to_owned();
     let response = match guard.authorize(&caller, route, &path).await {
@@ -178,7 +194,7 @@ pub async fn admit_gateway(
     if let Err(rejection) = bearer(&request).and_then(|secret| guard.tokens.admit_gateway(secret)) {
         return reject(&guard.begin(&request, &admission).1, rejection);
     }
-    admission.is_granted.store(true, Ordering::Relaxed);
+    admission.grant();
     next.run(request).await
 }
 
@@ -190,7 +206,7 @@ fn reject(trail: &Trail, Rejection { name, message }: Rejection) -> Response {
     response
 }
 
-fn bearer(request: &Request) -> Result<&str, Rejection> {
+pub fn bearer(request: &Request) -> Result<&str, Rejection> {
     let header = request.headers().get(AUTHORIZATION);
     match header.and_then(|header| header.to_str().ok()?.split_once(' ')) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(token.trim()),

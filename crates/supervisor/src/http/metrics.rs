@@ -21,7 +21,8 @@ const MAX_SCRAPES: usize = 16;
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-pub async fn serve(listener: TcpListener, service: Service) -> Infallible {
+/// A standby has no service, and so no metrics.
+pub async fn serve(listener: TcpListener, service: impl Fn() -> Option<Service>) -> Infallible {
     let slots = Arc::new(Semaphore::new(MAX_SCRAPES));
     loop {
         let slot = Arc::clone(&slots).acquire_owned().await;
@@ -29,10 +30,12 @@ pub async fn serve(listener: TcpListener, service: Service) -> Infallible {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let service = service.clone();
+        let service = service();
         let respond = service_fn(move |_| {
             let (mut registry, mut text) = (Registry::with_prefix("pg_quorum_supervisor"), String::new());
-            service.add_metrics(&mut registry);
+            service
+                .iter()
+                .for_each(|service| service.add_metrics(&mut registry));
             let encoded = prometheus_text::encode(&mut text, &registry);
             std::future::ready(
                 encoded.map(|()| ([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response()),

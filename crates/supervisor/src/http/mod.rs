@@ -12,6 +12,7 @@ mod console;
 mod databases;
 mod extract;
 mod failure;
+mod front;
 mod gateways;
 mod guard;
 mod insight;
@@ -22,5 +23,6 @@ mod tokens;
 
 pub use changes::Changes;
 pub use connections::{Options, serve, serve_with_store};
+pub(crate) use front::Front;
 pub(crate) use tokens::has_short_token;
 pub use tokens::{TOKENS_FILE, TokenStore};

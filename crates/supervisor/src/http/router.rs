@@ -15,7 +15,7 @@ use axum::{Extension, Router};
 use utoipa::OpenApi;
 use utoipa::openapi::schema::SchemaType;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
-use utoipa::openapi::{self, ObjectBuilder, Ref, RefOr, Schema, Type};
+use utoipa::openapi::{self, ArrayBuilder, ObjectBuilder, Ref, RefOr, Schema, Type};
 
 use super::audit::AuditLog;
 use super::extract::MAX_BODY_BYTES;
@@ -139,6 +139,16 @@ fn describe_details(description: &mut openapi::OpenApi) {
         routes
             .properties
             .insert("knows_other_regions".to_owned(), flag.into());
+        let region = ObjectBuilder::new()
+            .schema_type(SchemaType::from_iter([Type::Integer, Type::Null]))
+            .description(Some(
+                "The number of the gateway's region, if computes run in several.",
+            ));
+        routes.properties.insert("own_region".to_owned(), region.into());
+        let hosts = ArrayBuilder::new()
+            .items(ObjectBuilder::new().schema_type(Type::String))
+            .description(Some("The hosts in URIs after the first."));
+        routes.properties.insert("other_hosts".to_owned(), hosts.into());
     }
 }
 

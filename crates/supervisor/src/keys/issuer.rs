@@ -35,6 +35,7 @@ pub struct Options {
     /// The directory of the nodes' authority. `None` if the nodes have no TLS.
     pub authority: Option<PathBuf>,
     pub nodes: Vec<String>,
+    /// Several hosts are separated by commas.
     pub gateway_host: String,
     /// For the tokens and certificates of computes and gateways.
     pub token_lifetime: Duration,
@@ -274,6 +275,11 @@ impl Keys {
         LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key.as_ref()).expect("both have 32 bytes"))
     }
 
+    /// Returns a secret that supervisors with the same keys share.
+    pub(crate) fn peer_secret(&self, purpose: &str) -> String {
+        self.secret.derive(&format!("peer {purpose}"))
+    }
+
     /// Identifies the secret without revealing it.
     pub(crate) fn fingerprint(&self) -> String {
         self.secret.fingerprint()
@@ -293,23 +299,29 @@ impl Keys {
         ))
     }
 
+    pub(crate) fn gateway_hosts(&self) -> impl Iterator<Item = &str> {
+        self.options.gateway_host.split(',')
+    }
+
     fn gateway_credentials(&self, terms: &Terms) -> Result<Routes> {
-        let host = self.options.gateway_host.trim_matches(['[', ']']);
-        ensure!(
-            tls::is_valid_host(host),
-            "invalid gateway {host:?}: expected a host name or an IP address"
-        );
-        let mut hosts = vec![host.to_owned()];
-        if host.parse::<IpAddr>().is_err() {
-            hosts.push(format!("*.{host}"));
+        let mut hosts = Vec::new();
+        for host in self.gateway_hosts().map(|host| host.trim_matches(['[', ']'])) {
+            ensure!(
+                tls::is_valid_host(host),
+                "invalid gateway {host:?}: expected a host name or an IP address"
+            );
+            hosts.push(host.to_owned());
+            if host.parse::<IpAddr>().is_err() {
+                hosts.push(format!("*.{host}"));
+            }
         }
         Ok(Routes {
             version: String::new(),
             nodes: self.options.nodes.clone(),
             node_credentials: self.node_credentials("gateway", terms)?,
-            certificate: self.server_certificate(host, &hosts, terms)?,
+            certificate: self.server_certificate(&hosts[0], &hosts, terms)?,
             compute_authority: read(&self.options.directory.join("ca.pem"))?,
-            host: self.options.gateway_host.clone(),
+            host: self.gateway_hosts().take(1).collect(),
             routes: Vec::new(),
         })
     }

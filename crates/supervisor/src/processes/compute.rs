@@ -11,7 +11,8 @@ use agent::protocol::{ORDER_TIMEOUT, Placement, Reply, Request, SetupRequest, re
 use anyhow::{Context, Result, ensure};
 use api::{Policy, Problem};
 use parking_lot::Mutex;
-use rustix::process::Signal;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -86,6 +87,17 @@ impl Compute {
             launcher: launcher.clone(),
             seen: Mutex::new(seen),
             killing: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// A supervisor that has restarted within its process is still the parent of its agents.
+    pub fn reap_if_child(&self) {
+        if let Some(pid) = Pid::from_raw(self.running.pid.cast_signed())
+            && matches!(waitpid(Some(pid), WaitOptions::NOHANG), Ok(None))
+        {
+            std::thread::spawn(
+                move || while matches!(waitpid(Some(pid), WaitOptions::empty()), Err(Errno::INTR)) {},
+            );
         }
     }
 

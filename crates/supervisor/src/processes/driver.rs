@@ -152,6 +152,24 @@ impl Processes {
         Ok(Processes(machine))
     }
 
+    pub(crate) fn running_volumes(&self) -> BTreeSet<VolumeId> {
+        self.0
+            .state
+            .lock()
+            .computes
+            .keys()
+            .map(|(volume, _)| *volume)
+            .collect()
+    }
+
+    /// Returns the volumes that have computes, caches or logs.
+    pub(crate) async fn kept_volumes(&self) -> Vec<VolumeId> {
+        let files = self.0.files.clone();
+        spawn_blocking(move || files.volumes().unwrap_or_default())
+            .await
+            .unwrap_or_default()
+    }
+
     async fn exclusively(
         &self,
         volume: VolumeId,
@@ -386,6 +404,7 @@ impl Machine {
             match home.load()? {
                 Some(HomeState::Running(running)) => {
                     let compute = Compute::adopt(&self.launcher, home, running);
+                    compute.reap_if_child();
                     let key = (compute.home.volume, compute.running.slot);
                     let mut state = self.state.lock();
                     // After a crash or a full disk, a compute that has ended may still name its slot.

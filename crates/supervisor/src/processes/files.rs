@@ -58,9 +58,13 @@ impl Files {
         }
     }
 
+    pub fn volumes(&self) -> io::Result<Vec<VolumeId>> {
+        Ok(uuids_in(&self.0)?.into_iter().map(VolumeId).collect())
+    }
+
     pub fn homes(&self) -> io::Result<Vec<Home>> {
         let mut homes = Vec::new();
-        for volume in uuids_in(&self.0)?.into_iter().map(VolumeId) {
+        for volume in self.volumes()? {
             homes.extend(
                 uuids_in(&self.volume(volume))?
                     .into_iter()

@@ -15,6 +15,7 @@ use super::Parts;
 use super::database::{Database, Status, compute_name};
 use super::insight::keep_observing;
 use super::meter::now_ms;
+use super::placement::Regions;
 use super::pools::{Pause, Pools};
 use crate::decide::{Command, Lease, Situation, Slot};
 use crate::record::{Record, Stage};
@@ -138,11 +139,14 @@ impl Control<'_> {
         let round = database.rounds.fetch_add(1, SeqCst) + 1;
         let mut computes = self.parts.driver.reports(database.volume).await;
         let is_follower = self.parts.volumes.source(database.volume).is_some();
+        let regions = self.parts.regions_of(database.volume);
+        regions.add_unsupervised(&database.record(), &database.listed_servers(), &mut computes);
         self.mark_pending_restarts(&mut computes, is_follower);
-        self.mark_outdated(&mut computes);
+        self.mark_outdated(&mut computes, &regions);
         // In this order, because a creation ends its demand after it has changed the record.
         let is_wanted = database.writer_demand.exists() || self.parts.volumes.is_working(database.volume);
         let record = database.record();
+        database.planner.lock().place(regions.usable(&record));
         // A pod may need longer for its image than one attempt waits.
         let is_pursued = is_wanted || record.binding.owner.is_some();
         let situation = Situation {
@@ -265,9 +269,10 @@ impl Control<'_> {
     }
 
     /// Outside a maintenance window, only a command or an eviction replaces computes.
-    fn mark_outdated(&self, computes: &mut BTreeMap<Slot, Report>) {
+    fn mark_outdated(&self, computes: &mut BTreeMap<Slot, Report>, regions: &Regions) {
         let (is_deferred, ordered) = (self.defers_replacement(), self.database.outdated.lock());
         for (slot, report) in computes {
+            report.is_outdated |= regions.is_misplaced(*slot);
             report.is_outdated =
                 ordered.contains(slot) || self.is_evicted(*slot) || (report.is_outdated && !is_deferred);
         }
@@ -365,7 +370,7 @@ impl Control<'_> {
             image: record.binding.image.clone(),
             may_initialize: record.stage == Stage::Creating && record.origin.is_none(),
             superuser: record.superuser.clone(),
-            failover_priority: may_succeed.into(),
+            failover_priority: u32::from(may_succeed) * self.parts.regions_of(record.volume).priority(slot),
             policy: record.policy.clone(),
             credentials: self
                 .parts

@@ -111,12 +111,9 @@ pub(super) fn compute_name(record: &Record, slot: Slot) -> String {
 impl Database {
     pub fn new(record: Record, parts: &Parts) -> Database {
         let path = parts.usage_dir.join(format!("{}.json", record.volume));
-        let is_asleep = parts
-            .awake
-            .as_ref()
-            .is_some_and(|awake| !awake.contains(&record.volume));
+        let is_awake = parts.awake.as_ref().map(|awake| awake.contains(&record.volume));
         let events = Events::load(path.with_extension("events"));
-        let meter = Meter::load(path, is_asleep);
+        let meter = Meter::load(path, is_awake);
         Database {
             volume: record.volume,
             record: Mutex::new(record),

@@ -4,34 +4,50 @@ use std::str::FromStr;
 
 use agent::messages::APP;
 use api::DatabaseName;
-use url::{Host, Url};
+use url::{Host, Position, Url};
 
 use crate::record::Record;
 
+/// A lost region does not refuse a connection, so a client would wait for minutes before it tried the next one.
+const SEVERAL_HOSTS_OPTION: &str = "&connect_timeout=5";
+
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// Without the brackets of an IPv6 address.
+    /// The first one, without the brackets of an IPv6 address.
     pub host: String,
-    base: Url,
+    addresses: Vec<(Host, u16)>,
 }
 
 impl FromStr for Endpoint {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Endpoint, &'static str> {
-        let parse = || {
-            let (host, port) = text.trim().rsplit_once(':')?;
-            let (host, port) = (Host::parse(host).ok()?, port.parse::<u16>().ok()?);
-            Some(Endpoint {
-                base: Url::parse(&format!("postgresql://{host}:{port}?sslmode=require")).ok()?,
-                host: host.to_string().replace(['[', ']'], ""),
-            })
+        let parse = |text: &str| {
+            let (host, port) = text.rsplit_once(':')?;
+            Some((Host::parse(host).ok()?, port.parse().ok()?))
         };
-        parse().ok_or("expected host:port")
+        let addresses: Option<Vec<(Host, u16)>> = input::split_addresses(text).map(parse).collect();
+        let addresses = addresses
+            .filter(|all| !all.is_empty())
+            .ok_or("expected host:port")?;
+        Ok(Endpoint {
+            host: bare(&addresses[0].0),
+            addresses,
+        })
     }
 }
 
+fn bare(host: &Host) -> String {
+    host.to_string().replace(['[', ']'], "")
+}
+
 impl Endpoint {
+    /// Returns all hosts, separated by commas.
+    #[doc(hidden)]
+    pub fn hosts(&self) -> String {
+        Vec::from_iter(self.addresses.iter().map(|(host, _)| bare(host))).join(",")
+    }
+
     pub(super) fn uri(
         &self,
         record: &Record,
@@ -54,11 +70,47 @@ impl Endpoint {
         suffix: &str,
         password: Option<&str>,
     ) -> String {
-        let mut uri = self.base.clone();
+        // A URL has only one host, so the addresses replace this one.
+        let mut uri = Url::parse("postgresql://host?sslmode=require").expect("a constant");
         uri.set_path(database);
         uri.set_username(&format!("{role}.{name}{suffix}"))
             .and_then(|()| uri.set_password(password))
             .expect("the URI has a host");
-        uri.into()
+        let addresses = Vec::from_iter(self.addresses.iter().map(|(host, port)| format!("{host}:{port}")));
+        let option = if addresses.len() > 1 {
+            SEVERAL_HOSTS_OPTION
+        } else {
+            ""
+        };
+        format!(
+            "{}{}{}{option}",
+            &uri[..Position::BeforeHost],
+            addresses.join(","),
+            &uri[Position::AfterPort..]
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_uri_names_every_gateway() {
+        let uri = |text: &str| {
+            let endpoint: Endpoint = text.parse()?;
+            Ok::<_, &str>(endpoint.uri_of(&"shop".parse().unwrap(), "a@b", "app", "-ro", Some("x")))
+        };
+        assert_eq!(
+            uri(" DB:1\n").unwrap(),
+            "postgresql://a%40b.shop-ro:x@db:1/app?sslmode=require"
+        );
+        assert_eq!(
+            uri("east:1, [::1]:2").unwrap(),
+            "postgresql://a%40b.shop-ro:x@east:1,[::1]:2/app?sslmode=require&connect_timeout=5"
+        );
+        for text in ["", "east", "east:1,west", "east:70000"] {
+            assert!(uri(text).is_err(), "{text}");
+        }
     }
 }

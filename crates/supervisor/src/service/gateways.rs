@@ -91,6 +91,15 @@ impl Service {
         self.pools.exchange(report).await
     }
 
+    pub(crate) fn other_gateway_hosts(&self) -> Vec<String> {
+        self.parts
+            .keys
+            .gateway_hosts()
+            .skip(1)
+            .map(str::to_owned)
+            .collect()
+    }
+
     pub(crate) fn knows_other_regions(&self) -> bool {
         self.parts.volumes.knows_other_regions()
     }

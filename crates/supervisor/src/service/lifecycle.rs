@@ -47,6 +47,7 @@ impl Service {
             expires_at_ms: lifecycle.expires_at_ms,
             former_state: lifecycle.former_state,
             maintenance_window: lifecycle.maintenance_window,
+            placement: self.placement(volume),
         }
     }
 
@@ -82,6 +83,7 @@ impl Service {
                 "invalid local disk: expected at least 1 MB, or 0 for no limit",
             ));
         }
+        self.check_regions(change.regions.as_deref().unwrap_or_default())?;
         self.in_turn(name, move |service, name| async move {
             let database = service.find(&name).await?;
             let (record, present) = (database.record(), service.parts.volumes.lifecycle(database.volume));
@@ -100,15 +102,19 @@ impl Service {
                     "database {name} cannot both be protected and expire: add --expires never or --protected=false"
                 )));
             }
+            let regions = change.regions.unwrap_or_else(|| present.regions.clone());
+            let is_moved = regions != present.regions;
             let apply = |_: &mut Record, lifecycle: &mut Lifecycle| {
                 (lifecycle.is_protected, lifecycle.expires_at_ms) = (is_protected, expires_at_ms);
                 lifecycle.allows_direct_clients = change.allows_direct_clients.or(lifecycle.allows_direct_clients);
                 lifecycle.local_disk_bytes = change.local_disk_bytes.or(lifecycle.local_disk_bytes);
                 lifecycle.maintenance_window = window.unwrap_or(lifecycle.maintenance_window.take());
+                lifecycle.regions = regions;
             };
             service.update_all(&database, apply).await?;
             let changed = [
                 ("the protection", change.is_protected.is_some_and(|it| it != present.is_protected)),
+                ("the regions", is_moved),
                 ("the expiry", expires_at_ms != present.expires_at_ms),
                 ("the maintenance window", service.parts.volumes.lifecycle(database.volume).maintenance_window != present.maintenance_window),
             ];
@@ -117,6 +123,9 @@ impl Service {
             }
             // After this round, the computes have the new restrictions.
             database.wait(OPERATION_TIMEOUT, |_| Some(())).await;
+            if is_moved {
+                service.move_writer(&database).await?;
+            }
             service.show(&name).await
         })
         .await

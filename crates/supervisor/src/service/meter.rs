@@ -49,17 +49,19 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 impl Meter {
-    /// Without a readable file, the totals begin at zero and `is_asleep` counts.
-    pub fn load(path: PathBuf, is_asleep: bool) -> Meter {
+    /// Without a readable file, the totals begin at zero. `is_awake` is from another supervisor, which may have woken the database.
+    pub fn load(path: PathBuf, is_awake: Option<bool>) -> Meter {
         let stored = std::fs::read(&path)
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let mut stored = stored.unwrap_or(Stored {
+            is_asleep: is_awake.is_some(),
+            ..Stored::default()
+        });
+        stored.is_asleep &= is_awake != Some(true);
         Meter {
             path,
-            stored: stored.unwrap_or(Stored {
-                is_asleep,
-                ..Stored::default()
-            }),
+            stored,
             ..Meter::default()
         }
     }

@@ -24,6 +24,7 @@ mod meter;
 mod metrics;
 mod operations;
 mod owners;
+mod placement;
 mod pools;
 mod regions;
 mod registry;

@@ -30,7 +30,7 @@ pub struct Parts {
     pub volumes: Volumes,
     pub driver: Arc<dyn Driver>,
     pub usage_dir: PathBuf,
-    /// The databases that count as awake if they have no file in `usage_dir`. With `None`, all do.
+    /// The databases that count as awake, beside those whose files in `usage_dir` say so. With `None`, all without a file do.
     pub awake: Option<BTreeSet<VolumeId>>,
     pub gateway: Endpoint,
     /// The address of the computes that report none of their own.
@@ -87,6 +87,7 @@ impl Service {
         tokio::spawn(service.parts.volumes.clone().keep_one_primary());
         tokio::spawn(service.clone().keep_copying_passwords());
         tokio::spawn(service.clone().keep_discovering());
+        tokio::spawn(service.clone().follow_regions());
         service
     }
 
@@ -100,6 +101,14 @@ impl Service {
 
     pub(crate) fn data_dir(&self) -> &std::path::Path {
         self.parts.keys.data_dir()
+    }
+
+    pub(crate) fn awake_volumes(&self) -> BTreeSet<VolumeId> {
+        let awake = self
+            .all()
+            .into_iter()
+            .filter(|database| database.status.borrow().is_awake);
+        awake.map(|database| database.volume).collect()
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Database>> {

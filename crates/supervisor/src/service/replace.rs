@@ -302,6 +302,11 @@ impl Service {
                 }),
                 ..lifecycle.of_copy()
             };
+            // A region that is cut off may still have a replica, which would take this volume, and a gateway with the route to it.
+            if !self.parts.driver.regions().is_empty() {
+                lifecycle.generations.secrets += 1;
+                lifecycle.generations.oldest_token = lifecycle.generations.secrets;
+            }
         };
         let former_turn = self.turn(&former_name).await;
         let former = volumes.amend(old, retire).await?;

@@ -36,7 +36,7 @@ fn pending(status: &Status) -> BTreeSet<String> {
 }
 
 /// Ends the replacement of computes when it is dropped.
-struct Marks<'a>(&'a Database);
+pub(super) struct Marks<'a>(pub &'a Database);
 
 impl Drop for Marks<'_> {
     fn drop(&mut self) {
@@ -89,7 +89,9 @@ impl Service {
             observation.is_ok_and(|it| !it.has_unlogged_rows)
         };
         // Without replicas, a restart keeps the cache. But only a replica shows whether a new program starts.
-        let has_successor = record.policy.replicas.min > 0 || pending.contains(NEW_RELEASE);
+        let has_successor = record.policy.replicas.min > 0
+            || self.parts.regions_of(record.volume).usable(&record).len() > 1
+            || pending.contains(NEW_RELEASE);
         let is_follower = self.parts.volumes.source(database.volume).is_some();
         if is_follower || (has_successor && !pending.iter().any(is_shared) && keeps_rows().await) {
             database.events.lock().add(

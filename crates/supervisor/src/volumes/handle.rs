@@ -144,6 +144,15 @@ impl Volumes {
         }
     }
 
+    /// Keeps a standby's catalog current, so that it notices deletions while all nodes answer. The leader reports any failure.
+    pub(crate) async fn keep_catalog(&self) -> std::convert::Infallible {
+        const INTERVAL: Duration = Duration::from_secs(5);
+        loop {
+            drop(self.learn().await);
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
     /// Stores a record in its volume. This needs no writer, and disturbs none.
     ///
     /// # Errors

@@ -81,6 +81,30 @@ impl Survey {
 }
 
 impl Volumes {
+    /// Whether a node of this zone has answered the last survey, if there was one.
+    pub(crate) fn has_answering_node(&self, zone: &str) -> bool {
+        let is_there = |report: &NodeReport| report.status().is_some_and(|node| node.az.to_string() == zone);
+        let survey = self.0.last_survey.lock();
+        survey
+            .as_ref()
+            .is_none_or(|survey| survey.reports.iter().any(is_there))
+    }
+
+    /// Whether all nodes answer now, and none has a segment of the volume.
+    pub(crate) async fn is_deleted(&self, volume: VolumeId) -> bool {
+        let was_listed = self
+            .0
+            .last_survey
+            .lock()
+            .as_ref()
+            .is_none_or(|it| !it.is_gone(volume));
+        !was_listed
+            && self
+                .survey(Duration::ZERO)
+                .await
+                .is_ok_and(|survey| survey.is_gone(volume))
+    }
+
     /// Returns a survey that began at most `max_age` before the call. Concurrent callers share one.
     pub(super) async fn survey(&self, max_age: Duration) -> Result<Arc<Survey>, Problem> {
         let called = Instant::now();

@@ -4,6 +4,7 @@
 mod checkers;
 mod compute;
 mod followers;
+mod placement;
 mod pods;
 mod world;
 

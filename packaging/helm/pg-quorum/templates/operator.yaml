@@ -65,6 +65,10 @@ spec:
             {{- range include "pg-quorum.nodePods" . | splitList " " }}
             - --nodes={{ . }}.pg-quorum-nodes.{{ $domain }}:7101
             {{- end }}
+            - {{ printf "--zone-label=%s" .Values.zoneLabel | quote }}
+            {{- range .Values.zones }}
+            - {{ printf "--zone=%s" (toString .) | quote }}
+            {{- end }}
             {{- with .Values.nodes.shrinkTo }}
             - --kept-nodes-per-zone={{ . }}
             {{- end }}

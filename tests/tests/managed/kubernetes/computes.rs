@@ -159,6 +159,40 @@ fn a_drained_writer_hands_over_to_another_zone_without_the_operator(cluster: &In
 }
 
 #[test]
+fn pods_run_in_the_regions_of_the_resource() {
+    on_new_cluster(|cluster| {
+        cluster.install(json!({}));
+        let uri = cluster.apply(NAME, json!({"regions": ["az3", "az1"]}));
+        let workload = Workload::start(&uri);
+        let wait_for_places = |writer: &str, all: &[&str]| {
+            wait_for(&format!("computes on {all:?}"), TIMEOUT, || {
+                let pods = cluster.pods("compute");
+                let mut machines =
+                    Vec::from_iter(pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str()));
+                machines.sort_unstable();
+                let address = cluster
+                    .try_psql(&uri, "SELECT host(inet_server_addr())")
+                    .unwrap_or_default();
+                let is_writer =
+                    |pod: &Value| pod["status"]["podIP"] == address && pod["spec"]["nodeName"] == writer;
+                machines == all && pods.iter().any(is_writer)
+            });
+            workload.wait_for_commits();
+        };
+        wait_for_places("machine-az3", &["machine-az1", "machine-az3"]);
+        cluster.quorumctl(&format!("set {NAME} --regions az2"));
+        wait_for_places("machine-az2", &["machine-az2"]);
+        cluster.wait_until(NAME, "the regions", |it| it["spec"]["regions"] == json!(["az2"]));
+        change(cluster, json!({"regions": ["az4"]}));
+        cluster.wait_until(NAME, "a refusal", |it| {
+            it["status"].to_string().contains("each once: az1, az2, az3")
+        });
+        wait_for_places("machine-az2", &["machine-az2"]);
+        workload.finish();
+    });
+}
+
+#[test]
 fn pods_are_resized_replaced_lost_and_drained_without_losing_a_commit() {
     on_new_cluster(|cluster| {
         cluster.install(json!({"computes": {"resizeInterval": "3s"}}));

@@ -234,6 +234,9 @@ pub struct LifecycleFlags {
     /// Restart for new parameters, releases and images only at these times in UTC, such as 'sat,sun 03:00-04:00'
     #[arg(long, value_name = "WINDOW|none", value_parser = |text: &str| MaintenanceWindow::normalize(text).map(|_| text.to_owned()))]
     maintenance_window: Option<String>,
+    /// Run the writer in the first of these regions, and a replica in each of the others; the storage is in all three anyway
+    #[arg(long, value_name = "REGION,…|default")]
+    regions: Option<String>,
 }
 
 impl LifecycleFlags {
@@ -248,6 +251,10 @@ impl LifecycleFlags {
             allows_direct_clients: self.direct,
             local_disk_bytes: quota_bytes(self.local_disk),
             maintenance_window: self.maintenance_window.clone(),
+            regions: self.regions.as_deref().map(|text| match text.trim() {
+                "default" => Vec::new(),
+                names => names.split(',').map(|name| name.trim().to_owned()).collect(),
+            }),
         };
         Ok(Some(change).filter(|change| *change != LifecycleChange::default()))
     }

@@ -199,7 +199,7 @@ pub fn show(DatabaseDetails { database, lifecycle }: &DatabaseDetails) -> String
             .map(|layout| shares(&layout.shares)),
     );
     if !database.computes.is_empty() {
-        sections.push(computes(&database.computes));
+        sections.push(computes(&database.computes, lifecycle.placement.as_ref()));
     }
     sections.join("\n")
 }
@@ -332,7 +332,11 @@ fn restrictions(lifecycle: &Lifecycle) -> String {
         .maintenance_window
         .as_ref()
         .map(|window| format!("{window} UTC"));
-    field("direct clients", [direct]) + &field("local disk", [local_disk]) + &field("maintenance", window)
+    let placement = lifecycle.placement.as_ref().filter(|it| !it.regions.is_empty());
+    field("regions", placement.map(|it| it.regions.join(", ")))
+        + &field("direct clients", [direct])
+        + &field("local disk", [local_disk])
+        + &field("maintenance", window)
 }
 
 fn usage(usage: &Usage) -> String {
@@ -355,9 +359,10 @@ fn usage(usage: &Usage) -> String {
     .concat()
 }
 
-fn computes(computes: &[Compute]) -> String {
+fn computes(computes: &[Compute], placement: Option<&api::Placement>) -> String {
+    let regions = placement.map(|it| &it.computes).filter(|it| !it.is_empty());
     let row = |compute: &Compute| {
-        vec![
+        let mut row = vec![
             compute.name.clone(),
             word(compute.state),
             compute.connections.to_string(),
@@ -366,9 +371,11 @@ fn computes(computes: &[Compute]) -> String {
             or_dash(compute.lag_ms.map(|lag| format!("{lag:.0} ms"))),
             or_dash(compute.pid),
             or_dash(compute.port),
-        ]
+        ];
+        row.extend(regions.map(|regions| or_dash(regions.get(&compute.name))));
+        row
     };
-    let header = [
+    let mut header = vec![
         "COMPUTE",
         "STATE",
         "CONNECTIONS",
@@ -378,6 +385,7 @@ fn computes(computes: &[Compute]) -> String {
         "PID",
         "PORT",
     ];
+    header.extend(regions.map(|_| "REGION"));
     table(&header, &Vec::from_iter(computes.iter().map(row)))
 }
 

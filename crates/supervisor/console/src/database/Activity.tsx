@@ -17,14 +17,18 @@ const EXPLANATIONS: Record<State, string> = {
   deleting: "Being deleted. If that was interrupted, delete it again.",
 };
 
-export function Computes({ database: { computes, policy } }: { database: Database }) {
+export function Computes({ database: { computes, policy, lifecycle } }: { database: Database }) {
   const limits = `Up to ${number(policy.cpu.max)} CPU and ${bytes(policy.memory_bytes.max)} each`;
+  const regions = lifecycle.placement?.computes ?? {};
+  const hasRegions = Object.keys(regions).length > 0;
   return (
     <Card title="Computes" aside={limits}>
       {computes.length === 0 ? (
         <p class="placeholder">No compute is running.</p>
       ) : (
-        <Table columns={["Name", "Role", "Clients", "Cores", "Memory", "Lag"]}>
+        <Table
+          columns={["Name", "Role", "Clients", "Cores", "Memory", "Lag", ...(hasRegions ? ["Region"] : [])]}
+        >
           {computes.map((compute) => (
             <tr key={compute.name}>
               <td>{compute.name}</td>
@@ -35,6 +39,7 @@ export function Computes({ database: { computes, policy } }: { database: Databas
               <td>{number(compute.cpu_cores)}</td>
               <td>{bytes(compute.memory_bytes)}</td>
               <td>{duration(compute.lag_ms)}</td>
+              {hasRegions && <td>{regions[compute.name]}</td>}
             </tr>
           ))}
         </Table>

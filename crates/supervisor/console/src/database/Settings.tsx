@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { change, read } from "../api/client";
-import type { Database, Layout, Lifecycle } from "../api/messages";
+import type { Database, Layout, Lifecycle, Placement } from "../api/messages";
 import { Card } from "../ui/basics";
 import { Checkbox, Field, Form, text } from "../ui/forms";
 import type { DialogName } from "./dialogs";
@@ -55,6 +55,9 @@ export function Settings({ database, open }: { database: Database; open: (dialog
             />
           </Form>
         </Card>
+      )}
+      {database.policy.is_managed && database.lifecycle.placement && (
+        <ComputeRegions path={path} placement={database.lifecycle.placement} />
       )}
       {database.policy.is_managed && <Maintenance path={path} lifecycle={database.lifecycle} />}
       {database.policy.is_managed && <Isolation path={path} lifecycle={database.lifecycle} />}
@@ -118,6 +121,28 @@ function Storage({ path, layout }: { path: string; layout: Layout }) {
         </Form>
       </Card>
     </div>
+  );
+}
+
+function ComputeRegions({ path, placement }: { path: string; placement: Placement }) {
+  const [initial] = useState(placement);
+  const save = (form: FormData) =>
+    change("PATCH", `${path}/lifecycle`, {
+      regions: text(form, "regions")
+        .split(/[\s,]+/)
+        .filter(Boolean),
+    });
+  return (
+    <Card title="Regions of the computes" aside={placement.available.join(", ")}>
+      <Form action="Save regions" done="Saved." onSubmit={save}>
+        <Field
+          label="Regions, the writer's first"
+          name="regions"
+          defaultValue={initial.regions.join(", ")}
+          hint="Each of the others has a replica to take over. Moving the writer ends the sessions without a pool. Leave it empty for the default."
+        />
+      </Form>
+    </Card>
   );
 }
 
