@@ -40,6 +40,9 @@ enum Task {
         /// Stop the deployment in this directory.
         #[arg(long, default_value_os_t = cluster::default_directory())]
         dir: PathBuf,
+        /// Kill only this region of a deployment with --regions 3.
+        #[arg(long, value_parser = cluster::REGION_NAMES)]
+        region: Option<String>,
     },
     /// Run the checks and tests, or only the named suites.
     ///
@@ -92,7 +95,7 @@ fn dispatch(arguments: Arguments) -> Result<ExitCode> {
             .context("restart xtask")
         }
         Task::Up(options) => cluster::up(&options).map(|()| ExitCode::SUCCESS),
-        Task::Down { dir } => cluster::down(&dir).map(|()| ExitCode::SUCCESS),
+        Task::Down { dir, region } => cluster::down(&dir, region.as_deref()).map(|()| ExitCode::SUCCESS),
         Task::Test(options) => verify::test(&options),
         Task::Plot { run } => {
             print!("{}", bench::bar_chart::plot(&run)?);

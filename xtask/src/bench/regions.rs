@@ -1,10 +1,11 @@
-//! A follower that is 40 ms away from its source. The suite `regions` has the two regions and their link, and takes the measurements.
+//! Regions that are 40 ms apart. The suites `regions` and `three_regions` have them and their links, and take the measurements.
 
 use std::process::Stdio;
 
 use anyhow::{Context, Result};
 use deployment::Binaries;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::figure::{Figures, median, quantile};
 use super::setup::Bench;
@@ -21,19 +22,50 @@ struct Measurements {
     failovers: Vec<f64>,
 }
 
-pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
-    let output = cargo(&["test", "--release", "--workspace", "--test=replication", "--"])
-        .args(["--nocapture", "--ignored", "measure_two_regions"])
+/// The same for three regions. A failover that loses a region comes before a local one.
+#[derive(Deserialize)]
+struct ThreeRegions {
+    round_trips: Vec<f64>,
+    /// With one session, and with eight.
+    commits: [Vec<f64>; 2],
+    failovers: [Vec<f64>; 2],
+}
+
+/// Runs an ignored test of one of the system tests' programs.
+fn measure<T: DeserializeOwned>(bench: &Bench<'_>, program: &str, test: &str) -> Result<T> {
+    let output = cargo(&["test", "--release", "--workspace", "--test", program, "--"])
+        .args(["--nocapture", "--ignored", test])
         .env("PG_QUORUM_TEST_FULL", if bench.options.quick { "0" } else { "1" })
         .env(Binaries::MAJOR_VARIABLE, bench.binaries.major.to_string())
         .stderr(Stdio::inherit())
         .output()
         .context("run cargo")?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let measured: Measurements = text
-        .lines()
+    text.lines()
         .find_map(|line| serde_json::from_str(line).ok())
-        .with_context(|| format!("the measurement has failed:\n{text}"))?;
+        .with_context(|| format!("the measurement has failed:\n{text}"))
+}
+
+pub fn three(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    let measured: ThreeRegions = measure(bench, "managed", "measure_three_regions")?;
+    let round_trip = median(measured.round_trips) * 1000.0;
+    for (sessions, mut commits) in [1, 8].into_iter().zip(measured.commits) {
+        for percent in [50, 95] {
+            let commit = quantile(&mut commits, percent) * 1000.0;
+            figures.compare(
+                &format!("commit_{sessions}_sessions_p{percent}"),
+                commit,
+                round_trip,
+                "ms",
+            )?;
+        }
+    }
+    let [far, local] = measured.failovers;
+    figures.compare_rounds("region_failover", &far, &local, "s")
+}
+
+pub fn run(bench: &Bench<'_>, figures: &mut Figures) -> Result<()> {
+    let measured: Measurements = measure(bench, "replication", "measure_two_regions")?;
     let [mut ours, mut stock] = measured.lags;
     for percent in [50, 95] {
         let [ours, stock] = [&mut ours, &mut stock].map(|lags| quantile(lags, percent) * 1000.0);

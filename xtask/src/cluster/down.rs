@@ -8,14 +8,14 @@ use deployment::{Account, Binaries, DeploymentLayout, ShutdownMode, Signal, six_
 use super::record::Record;
 use super::regions::{SecondRegion, relay};
 use super::servers::{MOST_REPLICAS, server};
-use super::service;
+use super::{service, three_regions};
 use crate::report;
 
-/// Stops the supervisor with its computes, the replicas, the writer, the relays, then the nodes.
+/// Stops the supervisor with its computes, the replicas, the writer, the relays, then the nodes. With a region, kills only that.
 ///
 /// # Errors
 /// No deployment in the directory, or a server does not stop.
-pub fn down(directory: &Path) -> Result<()> {
+pub fn down(directory: &Path, region: Option<&str>) -> Result<()> {
     let Some(record) = Record::read(directory)? else {
         bail!(
             "{} holds no deployment (cargo xtask up --dir DIR creates one)",
@@ -24,11 +24,27 @@ pub fn down(directory: &Path) -> Result<()> {
     };
     let directory = directory.canonicalize()?;
     let layout = DeploymentLayout::new(&directory);
+    if let Some(region) = region {
+        return three_regions::lose(&layout, record, region);
+    }
     let second = SecondRegion::find(&layout, record);
     let mut regions = vec![(&layout, record)];
     regions.extend(second.iter().map(|region| (&region.layout, region.record)));
-    let services_stopped = Vec::from_iter(
+    let standby = three_regions::find(&layout);
+    let services = Vec::from_iter(
         regions
+            .iter()
+            .copied()
+            .chain(standby.iter().map(|layout| (layout, record))),
+    );
+    // A supervisor that ran on would replace the other one's computes.
+    for (layout, record) in &services {
+        service::find(layout, *record)?
+            .iter()
+            .for_each(|it| it.process().stop(Signal::TERM));
+    }
+    let services_stopped = Vec::from_iter(
+        services
             .iter()
             .map(|(layout, record)| service::stop(layout, *record)),
     );

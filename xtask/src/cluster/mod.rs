@@ -8,8 +8,10 @@ mod record;
 mod regions;
 mod servers;
 mod service;
+mod three_regions;
 mod tools;
 mod up;
 
 pub use down::down;
+pub use three_regions::NAMES as REGION_NAMES;
 pub use up::{UpOptions, default_directory, up};

@@ -30,6 +30,25 @@ pub fn start(
     other: Option<(&str, &[NodeProcess])>,
     archive_key: Option<&Path>,
 ) -> Result<Supervisor> {
+    let supervisor = choose_ports(layout, record, None)?;
+    let flag = other.map(|(name, nodes)| {
+        format!(
+            "--region={name}={}",
+            Vec::from_iter(nodes.iter().map(NodeProcess::address)).join(",")
+        )
+    });
+    run(&supervisor, Vec::from_iter(flag), archive_key)?;
+    use_by_default(&supervisor)?;
+    Ok(supervisor)
+}
+
+/// Keeps the last ports if they are free. `neighbor` may not listen yet.
+pub fn choose_ports(
+    layout: &DeploymentLayout,
+    record: Record,
+    neighbor: Option<&Supervisor>,
+) -> Result<Supervisor> {
+    let is_free = |port| is_free(port) && neighbor.is_none_or(|it| !it.ports.contains(&port));
     let last = last_port(layout);
     let mut supervisor = describe(layout, record, last.unwrap_or(FIRST_PORT), compute_account()?)?;
     let daemons = [supervisor.process(), supervisor.gateway()];
@@ -45,37 +64,43 @@ pub fn start(
             ));
         }
     }
+    Ok(supervisor)
+}
+
+/// Starts the supervisor and the gateway unless they run.
+pub fn run(supervisor: &Supervisor, mut flags: Vec<String>, archive_key: Option<&Path>) -> Result<()> {
     if supervisor.process().running_pid().is_none() {
         report::step("Starting the supervisor");
-        let flag = other.map(|(name, nodes)| {
-            format!(
-                "--region={name}={}",
-                Vec::from_iter(nodes.iter().map(NodeProcess::address)).join(",")
-            )
-        });
-        let key_flag = archive_key.map(|key| format!("--archive-key={}", key.display()));
-        supervisor.start(&Vec::from_iter(flag.into_iter().chain(key_flag)))?;
+        flags.extend(archive_key.map(|key| format!("--archive-key={}", key.display())));
+        supervisor.start(&flags)?;
     }
     if supervisor.gateway().running_pid().is_none() {
         report::step("Starting the gateway");
         supervisor.start_gateway(&supervisor.gateway(), &[])?;
     }
-    capture(
-        supervisor
-            .quorumctl()
-            .args(["database", "use", "--nodes", &supervisor.nodes.join(",")]),
-    )?;
-    Ok(supervisor)
+    Ok(())
+}
+
+pub fn use_by_default(supervisor: &Supervisor) -> Result<()> {
+    let mut command = supervisor.quorumctl();
+    capture(command.args(["database", "use", "--nodes", &supervisor.nodes.join(",")])).map(drop)
+}
+
+/// Returns the supervisor that has run in this place, to stop it.
+pub fn find(layout: &DeploymentLayout, record: Record) -> Result<Option<Supervisor>> {
+    last_port(layout)
+        .map(|port| describe(layout, record, port, Account::caller()))
+        .transpose()
 }
 
 /// Stops the gateway, the supervisor and its computes, if the deployment has them.
 pub fn stop(layout: &DeploymentLayout, record: Record) -> Result<()> {
-    let Some(port) = last_port(layout) else {
+    let Some(supervisor) = find(layout, record)? else {
         return Ok(());
     };
     report::step("Stopping the gateway, the supervisor and its computes");
     // The defaults stay. Without them, the next command would reach another deployment's databases.
-    describe(layout, record, port, Account::caller())?.stop()
+    supervisor.stop()
 }
 
 fn describe(

@@ -15,8 +15,8 @@ use super::directory::{create_in_steps, remove_if_incomplete};
 use super::record::{DEFAULT_PORT_BASE, Record};
 use super::regions::{self, SecondRegion};
 use super::servers::{MOST_REPLICAS, server};
-use super::service;
 use super::tools::{Tools, VOLUME_FILE};
+use super::{service, three_regions};
 use crate::{report, setup};
 
 #[derive(Args)]
@@ -45,8 +45,9 @@ pub struct UpOptions {
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=i64::from(MOST_REPLICAS)))]
     replicas: u16,
     /// With 2, add a second region: six more nodes with a follower of the volume, and a replica there. Its ports are 20 higher.
-    /// It needs an archive, which is DIR/archive by default [default: 1, or that of the existing deployment].
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=2))]
+    /// It needs an archive, which is DIR/archive by default. With 3, the three zones are regions, and two have a supervisor and a
+    /// gateway, so that databases outlive any of them [default: 1, or that of the existing deployment].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
     regions: Option<u8>,
     /// Use this port for the server, and the six from ten above it for the nodes [default: 15432, or that of the
     /// existing deployment].
@@ -84,11 +85,16 @@ pub fn up(options: &UpOptions) -> Result<()> {
         .tls
         .then(|| Certificates::make(&layout.pki(), &binaries, &account))
         .transpose()?;
+    let has_three = three_regions::find(&layout).is_some();
     let second = match (options.regions, SecondRegion::find(&layout, record)) {
-        (Some(1), Some(_)) => bail!("{} has two regions", directory.display()),
+        (Some(1 | 3), Some(_)) => bail!("{} has two regions", directory.display()),
+        (Some(1 | 2), _) if has_three => bail!("{} has three regions", directory.display()),
         (Some(2), _) | (_, Some(_)) => Some(SecondRegion::create(&layout, record, &account)?),
         _ => None,
     };
+    let standby = (has_three || options.regions == Some(3))
+        .then(|| three_regions::create(&layout, record, &binaries, &account))
+        .transpose()?;
     let far_nodes = second.as_ref().map(SecondRegion::nodes).unwrap_or_default();
     let needs_archive = second.is_some() && archive::current(&directory).is_none();
     let default_archive = needs_archive.then(|| directory.join("archive").display().to_string());
@@ -134,19 +140,23 @@ pub fn up(options: &UpOptions) -> Result<()> {
             .transpose()
     });
     let other_region = second.is_some().then_some(("2", far_nodes.as_slice()));
+    let start_service = || match &standby {
+        Some(standby) => three_regions::start(&layout, standby, record, archive_key.as_deref())
+            .map(|[first, second]| (first, Some(second))),
+        None => {
+            service::start(&layout, record, other_region, archive_key.as_deref()).map(|only| (only, None))
+        }
+    };
     let far = match started {
         Ok(far) => far,
         // The databases do not need these servers, whose volume may have been handed over to the supervisor.
         Err(error) => {
-            return Err(
-                match service::has_run(&layout)
-                    && service::start(&layout, record, other_region, archive_key.as_deref()).is_ok()
-                {
-                    true => error
-                        .context("the supervisor and its databases run, but the development server does not"),
-                    false => error,
-                },
-            );
+            return Err(match service::has_run(&layout) && start_service().is_ok() {
+                true => {
+                    error.context("the supervisor and its databases run, but the development server does not")
+                }
+                false => error,
+            });
         }
     };
     servers.extend(far.iter().map(|(_, server)| server.clone()));
@@ -166,7 +176,9 @@ pub fn up(options: &UpOptions) -> Result<()> {
         )
     });
     // This comes last, because a server creates its volume only on empty nodes.
-    let supervisor = service::start(&layout, record, other_region, archive_key.as_deref());
+    let supervisor = start_service();
+    let standby = supervisor.as_ref().ok().and_then(|(_, standby)| standby.clone());
+    let supervisor = supervisor.map(|(first, _)| first);
     print_result(&layout, &tools, writer, &replicas)?;
     if let Ok(supervisor) = &supervisor {
         print_value("console_url", &supervisor.url());
@@ -176,7 +188,7 @@ pub fn up(options: &UpOptions) -> Result<()> {
             &supervisor.admin_token_file().display().to_string(),
         );
     }
-    match far_supervisor {
+    match far_supervisor.or(standby.clone().map(Ok)) {
         Some(Ok(supervisor)) => {
             print_value("region_2_console_url", &supervisor.url());
             print_value("region_2_gateway", &supervisor.gateway().address());
@@ -194,6 +206,9 @@ pub fn up(options: &UpOptions) -> Result<()> {
             eprintln!("warning: the server runs, but `quorumctl database` will not work: {error:#}")
         }
     }
+    standby
+        .iter()
+        .for_each(|standby| three_regions::print_hints(&layout.root, standby));
     Ok(())
 }
 
@@ -221,6 +236,9 @@ fn start_second_region(
 
 /// Creates the directory, or opens an existing one with the ports that it was created with.
 fn open_directory(options: &UpOptions, account: &Account) -> Result<(PathBuf, Record)> {
+    if options.no_tls && options.regions == Some(3) {
+        bail!("--regions 3 cannot be used with --no-tls: its supervisors share the authority's directory");
+    }
     refuse_other_content(&options.dir)?;
     super::directory::create(&options.dir, account)?;
     let directory = options.dir.canonicalize()?;
@@ -234,7 +252,7 @@ fn open_directory(options: &UpOptions, account: &Account) -> Result<(PathBuf, Re
     let found = Record::read(&directory)?;
     let record = found.unwrap_or(Record {
         port_base: options.port_base.unwrap_or(DEFAULT_PORT_BASE),
-        processes: options.processes,
+        processes: options.processes || options.regions == Some(3),
         tls: !options.no_tls,
         postgres: options.postgres.unwrap_or_else(|| Binaries::locate().major),
     });
