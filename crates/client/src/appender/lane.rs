@@ -252,7 +252,7 @@ impl Lane {
     /// Called for an acknowledgement that moves the SCL. It is late if the quorum was complete without it.
     pub fn on_progress(&mut self, is_late: bool, limits: &AppendLimits, now: Instant) {
         // Far segments take turns in completing the quorum, so the next commit may need this one.
-        let is_deferred = is_late && self.distance < FAR && self.late_acks < TRIAL_EVERY - TRIAL_MESSAGES;
+        let is_deferred = is_late && !self.is_far() && self.late_acks < TRIAL_EVERY - TRIAL_MESSAGES;
         self.deferred_until = is_deferred.then(|| now + limits.deferral);
         self.late_acks = if is_late {
             (self.late_acks + 1) % TRIAL_EVERY
@@ -299,10 +299,14 @@ impl Lane {
             && !self.is_deferred(log, limits, now)
     }
 
+    pub fn is_far(&self) -> bool {
+        self.distance >= FAR
+    }
+
     /// Returns when a far segment may get another message, without waiting for an acknowledgement. It syncs each message by itself, so the
     /// pause grows when they queue for its disk.
     fn overlap_due(&self) -> Option<Instant> {
-        let may_overlap = self.distance >= FAR && !self.is_full && self.in_flight.len() < MAX_OVERLAP;
+        let may_overlap = self.is_far() && !self.is_full && self.in_flight.len() < MAX_OVERLAP;
         let queued = self.last_latency.saturating_sub(self.distance);
         let pause = (self.distance / MESSAGES_PER_ROUND_TRIP).max(queued / 2);
         Some(self.in_flight.back().filter(|_| may_overlap)?.sent_at + pause)

@@ -331,6 +331,17 @@ impl Appender {
                 .is_write_quorum(|segment| streams(segment) && !is_low(segment))
     }
 
+    /// Whether commits need a far segment. Its stream then spaces small messages, so the caller should not hold them back.
+    #[doc(hidden)]
+    pub fn is_quorum_far(&self) -> bool {
+        let members = self.shared.members.borrow();
+        let is_near = |segment| {
+            let lane = members.lane(segment);
+            lane.is_greeted && !lane.is_far()
+        };
+        members.links.iter().any(|link| link.lane.lock().is_far()) && !members.quorum.is_write_quorum(is_near)
+    }
+
     /// Returns the quota and the size that the streaming segments have reported last, if any of them has.
     pub fn quota(&self) -> Option<QuotaReport> {
         let members = self.shared.members.borrow();

@@ -88,6 +88,8 @@ pub struct Worker {
     backends_rounds: BackendsRounds,
     backpressure: Backpressure,
     commit_delay: CommitDelay,
+    /// As of the last tick.
+    is_quorum_far: bool,
     read_points: Arc<ReadPoints>,
     lost_writes: LostWrites,
     /// Batches that are not durable yet.
@@ -172,6 +174,7 @@ impl Worker {
             backends_rounds: BackendsRounds::default(),
             backpressure: Backpressure::new(state, start, now),
             commit_delay: CommitDelay::default(),
+            is_quorum_far: false,
             read_points,
             lost_writes,
             in_flight: VecDeque::new(),
@@ -238,12 +241,13 @@ impl Worker {
     }
 
     /// Whether new WAL should wait for the acknowledgement of the last batch, and leave as one batch then (group commit). That
-    /// is so if both are small.
+    /// is so if both are small, and the quorum is near.
     fn is_gathering(&self) -> bool {
         self.in_flight.back().is_some_and(|last| {
             let bytes = last.bytes + server::written_lsn().bytes_since(last.end);
             bytes < self.settings.limits.pipelined_bytes as u64 && last.since.elapsed() < LONGEST_GATHERING
-        }) && !worker::stop_requested()
+        }) && !self.is_quorum_far
+            && !worker::stop_requested()
     }
 
     /// Returns whether a write has been announced whose position may not be published yet.
@@ -394,6 +398,7 @@ impl Worker {
 
     fn tick(&mut self, now: Instant) {
         self.lease.confirm(now);
+        self.is_quorum_far = self.appender.is_quorum_far();
         self.resignation
             .look(self.state, &self.epochs.borrow(), &self.settings.transport);
         if self.handover.is_none()
