@@ -83,6 +83,13 @@ impl<const BUCKETS: usize> Certifier<BUCKETS> {
         let outcome = match request {
             Request::Latest => Ok(self.last_durable(durable)),
             Request::Verify => Ok(self.append(Content::Verify, &mut log)),
+            // The first site begins at the end of the log, which need not be that of an entry.
+            Request::Commit(proposal)
+                if !(self.floor..=self.last().max(durable)).contains(&proposal.base) =>
+            {
+                self.lift_fence(proposal.token);
+                Err(Refusal::Outdated)
+            }
             Request::Commit(proposal) => self.commit(proposal, now, &mut log),
             Request::Cancel(token) => {
                 self.lift_fence(*token);
@@ -136,9 +143,6 @@ impl<const BUCKETS: usize> Certifier<BUCKETS> {
     }
 
     fn check(&self, proposal: &Proposal<'_>, now: Duration) -> Result<(), Refusal> {
-        if !(self.floor..=self.last()).contains(&proposal.base) {
-            return Err(Refusal::Outdated);
-        }
         if self.is_fenced_out(proposal.token, now) {
             return Err(Refusal::Fenced);
         }
