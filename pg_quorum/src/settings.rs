@@ -4,6 +4,7 @@
 //! (so that a reload does not change them), or refused with a hint if the configuration contradicts the design.
 
 pub mod forwarding;
+pub mod sites;
 
 use std::ffi::CString;
 use std::path::PathBuf;
@@ -281,6 +282,7 @@ pub fn define() {
     define_for_failovers();
     define_for_serverless();
     forwarding::define();
+    sites::define();
 }
 
 /// The postmaster decides this once, before it starts any process or thread.

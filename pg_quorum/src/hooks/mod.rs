@@ -28,6 +28,7 @@ mod promotion;
 mod quota;
 mod redo;
 mod remote_apply;
+mod sites;
 mod slots;
 mod slru;
 mod smgr;

@@ -42,6 +42,7 @@ pub fn init() {
     outbound::define_setting();
     super::agent_role::define_setting();
     super::origin::define_settings();
+    super::sites::define_setting();
     crate::link::lookups::configure();
     let later_libraries = configuration::inherit();
     settings::warn_of_unknown();
@@ -68,6 +69,7 @@ pub fn init() {
     super::forward::register_statements();
     admission::register();
     worker::register();
+    super::sites::register();
     later_libraries.load();
 }
 
@@ -120,6 +122,7 @@ fn find() -> Result<Vec<Patch>, ElfError> {
     patches.extend(upstream::find());
     patches.extend(standby_replies::find());
     patches.extend(super::stream_origin::find());
+    patches.extend(super::sites::find(&program)?);
     Ok(patches)
 }
 
@@ -142,6 +145,7 @@ unsafe extern "C-unwind" fn request() {
         unsafe { next() }
     }
     shmem::request();
+    super::sites::request_memory();
 }
 
 /// Runs in the postmaster, with shared memory in place and no child alive: at the start, and at each crash restart.
@@ -166,6 +170,7 @@ fn prepare_and_attach() {
     }
     rings::close_with_shared_memory();
     shmem::create();
+    super::sites::create_memory();
     configuration::note_started();
     create_wakeups();
     open_presence();

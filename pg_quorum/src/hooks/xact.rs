@@ -54,6 +54,7 @@ thread_local! {
     static SESSION_LEVEL: Cell<Option<c_int>> = const { Cell::new(None) };
     static SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
     static MUST_WAIT: Cell<bool> = const { Cell::new(false) };
+    static IS_IN_JOURNAL: Cell<bool> = const { Cell::new(false) };
 }
 
 type GetTimeOfDay = unsafe extern "C-unwind" fn(*mut libc::timeval, *mut c_void) -> c_int;
@@ -153,6 +154,13 @@ pub fn wait_at_commit() {
     MUST_WAIT.set(true);
 }
 
+/// Lets this transaction's commit return without the quorum, because the journal of its site has it. [`wait_at_commit`] overrides
+/// this.
+pub fn skip_wait_at_commit() {
+    IS_IN_JOURNAL.set(true);
+    override_commit_level(SyncCommitLevel::SYNCHRONOUS_COMMIT_OFF);
+}
+
 /// Whether the transaction drops relations, in which case `RecordTransactionCommit` always flushes (`nrels > 0`).
 fn deletes_files() -> bool {
     // SAFETY: in a transaction that is about to commit; the list is ours to free.
@@ -230,6 +238,7 @@ fn wait_if_window_was_missed() {
 fn close_window() {
     ENDING.store(NOTHING, Ordering::SeqCst);
     MUST_WAIT.set(false);
+    IS_IN_JOURNAL.set(false);
     IN_WINDOW.store(false, Ordering::SeqCst);
     if let Some(level) = SESSION_LEVEL.take() {
         set_commit_level(level);
@@ -267,13 +276,25 @@ fn raise_commit_level() {
     let is_two_phase = ENDING.load(Ordering::SeqCst) == TWO_PHASE;
     let is_too_low = match level.cast_unsigned() {
         SyncCommitLevel::SYNCHRONOUS_COMMIT_LOCAL_FLUSH => true,
-        SyncCommitLevel::SYNCHRONOUS_COMMIT_OFF => may_report || is_two_phase || MUST_WAIT.get(),
+        SyncCommitLevel::SYNCHRONOUS_COMMIT_OFF => {
+            may_report && !IS_IN_JOURNAL.get() || is_two_phase || MUST_WAIT.get()
+        }
         _ => false,
     };
     if is_too_low {
-        SESSION_LEVEL.set(Some(level));
-        set_commit_level(SyncCommitLevel::SYNCHRONOUS_COMMIT_REMOTE_FLUSH.cast_signed());
+        override_commit_level(SyncCommitLevel::SYNCHRONOUS_COMMIT_REMOTE_FLUSH);
     }
+}
+
+/// Sets the level until the transaction has ended.
+fn override_commit_level(level: SyncCommitLevel::Type) {
+    // SAFETY: a plain variable of this process.
+    SESSION_LEVEL.set(
+        SESSION_LEVEL
+            .get()
+            .or(Some(unsafe { pg_sys::synchronous_commit })),
+    );
+    set_commit_level(level.cast_signed());
 }
 
 /// Sets the variable, and what its assign hook derives from it (`SyncRepWaitMode`).

@@ -12,6 +12,7 @@ pub mod process;
 pub mod report;
 pub mod server;
 pub mod session;
+pub mod sites;
 pub mod storage;
 pub mod versions;
 pub mod xlog;

@@ -1,4 +1,4 @@
-//! Several servers: replicas, failovers, write forwarding and regions.
+//! Several servers: replicas, failovers, write forwarding, regions and sites.
 
 mod descriptors;
 mod failovers;
@@ -8,3 +8,4 @@ mod regions;
 mod replica_faults;
 mod replica_reads;
 mod replicas;
+mod sites;

@@ -10,13 +10,14 @@ use crate::{package, setup};
 /// Suites that need neither `quorumd` nor the extension.
 const SELF_CONTAINED: [&str; 2] = ["redo", "sim"];
 /// Suites that run PostgreSQL's own regression tests.
-const NEED_POSTGRES_SOURCE: [&str; 6] = [
+const NEED_POSTGRES_SOURCE: [&str; 7] = [
     "extensions",
     "forwarding",
     "gateway",
     "recovery",
     "redo",
     "regress",
+    "sites",
 ];
 
 pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {

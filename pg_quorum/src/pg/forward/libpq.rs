@@ -70,6 +70,42 @@ functions! {
     PQgetisnull(Handle, c_int, c_int) -> c_int;
     PQgetlength(Handle, c_int, c_int) -> c_int;
     PQgetvalue(Handle, c_int, c_int) -> *const c_char;
+    PQexitPipelineMode(Handle) -> c_int;
+    PQsendQuery(Handle, *const c_char) -> c_int;
+    PQgetCopyData(Handle, *mut *mut c_char, c_int) -> c_int;
+    PQputCopyData(Handle, *const c_char, c_int) -> c_int;
+    PQfreemem(Handle);
+    PQconninfoParse(*const c_char, Handle) -> *mut ConnectionOption;
+    PQconninfoFree(*mut ConnectionOption);
+}
+
+/// `PQconninfoOption`.
+#[repr(C)]
+struct ConnectionOption {
+    keyword: *const c_char,
+    defaults: [*const c_char; 2],
+    value: *const c_char,
+    display: [*const c_char; 2],
+    display_size: c_int,
+}
+
+/// Returns an option of a connection string. It is empty if the string lacks it or is invalid.
+pub fn option_of(conninfo: &CStr, keyword: &str) -> String {
+    // SAFETY: the result is null or an array that ends with a null keyword. The value is copied before that is freed.
+    unsafe {
+        let options = (PQ.PQconninfoParse)(conninfo.as_ptr(), null_mut());
+        if options.is_null() {
+            return String::new();
+        }
+        let mut all = (0..)
+            .map(|at| &*options.add(at))
+            .take_while(|option| !option.keyword.is_null());
+        let value = all
+            .find(|option| text(option.keyword) == keyword)
+            .map(|option| text(option.value));
+        (PQ.PQconninfoFree)(options);
+        value.unwrap_or_default()
+    }
 }
 
 const CONNECTION_BAD: c_int = 1;
@@ -172,6 +208,40 @@ impl Connection {
             )
         };
         self.check(sent == 1)
+    }
+
+    /// Leaves pipeline mode, and queues a command of the simple protocol, the only one that a walsender accepts.
+    pub fn send_simple(&self, command: &CStr) -> Result<(), Broken> {
+        // SAFETY: a live connection, and a C string.
+        unsafe {
+            self.check((PQ.PQexitPipelineMode)(self.0) == 1)?;
+            self.check((PQ.PQsendQuery)(self.0, command.as_ptr()) == 1)
+        }
+    }
+
+    /// Returns the next message of a COPY, if all of it has been read. The end of the COPY counts as a broken connection.
+    pub fn copy_data(&self) -> Result<Option<Vec<u8>>, Broken> {
+        let mut buffer = null_mut();
+        // SAFETY: a live connection. A positive result is the length of a buffer that the caller must free.
+        unsafe {
+            let length = (PQ.PQgetCopyData)(self.0, &raw mut buffer, 1);
+            self.check(length >= 0)?;
+            let data =
+                (length > 0).then(|| std::slice::from_raw_parts(buffer.cast(), length as usize).to_vec());
+            (PQ.PQfreemem)(buffer.cast());
+            Ok(data)
+        }
+    }
+
+    /// Queues a message of a COPY.
+    pub fn send_copy_data(&self, data: &[u8]) -> Result<(), Broken> {
+        // SAFETY: a live connection; libpq copies the data.
+        self.check(unsafe { (PQ.PQputCopyData)(self.0, data.as_ptr().cast(), data.len() as c_int) } == 1)
+    }
+
+    pub fn socket(&self) -> c_int {
+        // SAFETY: a live connection.
+        unsafe { (PQ.PQsocket)(self.0) }
     }
 
     /// Ends a batch of statements. After an error, the server skips the rest of the batch.
@@ -292,7 +362,7 @@ unsafe fn report_of(result: Handle) -> RemoteReport {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ReplyKind {
-    /// Rows, or the successful end of a statement.
+    /// Rows, the successful end of a statement, or the start of a replication stream.
     Success,
     /// An earlier statement of the batch has failed.
     Skipped,
@@ -307,7 +377,7 @@ impl Reply {
     pub fn kind(&self) -> ReplyKind {
         // SAFETY: a live result. The numbers are those of `ExecStatusType`.
         match unsafe { (PQ.PQresultStatus)(self.0) } {
-            1 | 2 | 9 => ReplyKind::Success,
+            1 | 2 | 8 | 9 => ReplyKind::Success,
             10 => ReplyKind::EndOfBatch,
             11 => ReplyKind::Skipped,
             _ => ReplyKind::Error,

@@ -43,3 +43,34 @@ pub fn find_setting(name: &CStr) -> *mut pgrx::pg_sys::config_generic {
     // SAFETY: a C string. With these flags, nothing is created or reported.
     unsafe { pgrx::pg_sys::find_option(name.as_ptr(), false, true, 0) }
 }
+
+/// Which indexes need an entry for a row's new version (`table_tuple_update`, tableam.h).
+pub type IndexUpdate = pg_sys::TU_UpdateIndexes::Type;
+pub const ALL_INDEXES: IndexUpdate = pg_sys::TU_UpdateIndexes::TU_All;
+pub const NO_INDEXES: IndexUpdate = pg_sys::TU_UpdateIndexes::TU_None;
+
+/// Inserts a new version of a row into these indexes of its table.
+///
+/// # Safety
+/// The indexes of `target` must be open, and `row` a stored row of its table.
+pub unsafe fn insert_index_entries(
+    target: *mut pg_sys::ResultRelInfo,
+    row: *mut pg_sys::TupleTableSlot,
+    executor: *mut pg_sys::EState,
+    which: IndexUpdate,
+) {
+    let (conflict, arbiters) = (std::ptr::null_mut(), std::ptr::null_mut());
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        pg_sys::ExecInsertIndexTuples(
+            target,
+            row,
+            executor,
+            false,
+            false,
+            conflict,
+            arbiters,
+            which != ALL_INDEXES,
+        )
+    };
+}

@@ -54,3 +54,32 @@ pub fn find_setting(name: &CStr) -> *mut pg_sys::config_generic {
         found.map_or(std::ptr::null_mut(), |at| all[at])
     }
 }
+
+/// Which indexes need an entry for a row's new version (`table_tuple_update`, tableam.h).
+pub type IndexUpdate = bool;
+pub const ALL_INDEXES: IndexUpdate = true;
+pub const NO_INDEXES: IndexUpdate = false;
+
+/// Inserts a new version of a row into its table's indexes.
+///
+/// # Safety
+/// The indexes of `target` must be open, and `row` a stored row of its table.
+pub unsafe fn insert_index_entries(
+    target: *mut pg_sys::ResultRelInfo,
+    row: *mut pg_sys::TupleTableSlot,
+    executor: *mut pg_sys::EState,
+    _which: IndexUpdate,
+) {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        pg_sys::ExecInsertIndexTuples(
+            target,
+            row,
+            executor,
+            false,
+            false,
+            std::ptr::null_mut(),
+            std::ptr::null_mut(),
+        )
+    };
+}

@@ -1,0 +1,13 @@
+//! A database with several sites, each of which writes, and their journal.
+
+mod bank;
+mod main_path;
+mod rig;
+
+mod long {
+    mod conflicts;
+    mod failures;
+    mod membership;
+    mod refusals;
+    mod regression;
+}
