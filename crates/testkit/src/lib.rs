@@ -3,8 +3,10 @@
 //! * [`seeds`]: runs a simulation with many seeds
 //! * [`Random`]: the numbers of one seed
 //! * [`Oracle`]: judges what clients see
+//! * [`history`]: checks transactions for snapshot isolation
 //! * `records`: small, real WAL records
 
+pub mod history;
 mod oracle;
 mod random;
 #[cfg(feature = "records")]
