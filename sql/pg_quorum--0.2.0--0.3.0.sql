@@ -231,6 +231,10 @@ CREATE FUNCTION quorum_sites.site_log_durably() RETURNS void
   LANGUAGE c AS 'MODULE_PATHNAME', 'site_log_durably_wrapper';
 CREATE FUNCTION quorum_sites.site_request_checksums() RETURNS pg_lsn
   LANGUAGE c AS 'MODULE_PATHNAME', 'site_request_checksums_wrapper';
+CREATE FUNCTION quorum_sites.site_checksum(relation regclass) RETURNS text
+  LANGUAGE c STRICT STABLE AS 'MODULE_PATHNAME', 'site_checksum_wrapper';
+CREATE FUNCTION quorum_sites.site_query_as_owner(relation regclass, query text) RETURNS text
+  LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'site_query_as_owner_wrapper';
 
 CREATE FUNCTION quorum_sites.site_call_text(routine text, VARIADIC arguments text[]) RETURNS text
   RETURN format('SELECT quorum_sites.%I(%s)', routine, (SELECT string_agg(quote_nullable(a), ', ' ORDER BY n) FROM unnest(arguments) WITH ORDINALITY u (a, n)));
@@ -262,7 +266,7 @@ CREATE FUNCTION quorum_sites.site_greeting(applied pg_lsn) RETURNS SETOF text LA
 $$;
 
 CREATE FUNCTION quorum_sites.site_forget_progress() RETURNS void
-LANGUAGE sql SET pg_quorum.site_local_changes = on SET synchronous_commit = off AS $$
+LANGUAGE sql SET pg_quorum.site_local_changes = on AS $$
   DELETE FROM quorum_sites.site_progress WHERE "position" < (SELECT max("position") FROM quorum_sites.site_progress)
 $$;
 
@@ -270,9 +274,11 @@ CREATE FUNCTION quorum_sites.site_names_in(schema oid) RETURNS SETOF name LANGUA
   SELECT relname FROM pg_class WHERE relnamespace = schema UNION SELECT typname FROM pg_type WHERE typnamespace = schema
 $$;
 
--- Whether a table and its descendants have no pages. Then they have no rows at any site.
+-- Whether a table and its descendants, or the tables of a type, have no pages. Then they have no rows at any site.
 CREATE FUNCTION quorum_sites.site_is_empty(root oid) RETURNS boolean LANGUAGE sql AS $$
-  WITH RECURSIVE family (id) AS (SELECT root UNION SELECT inhrelid FROM pg_inherits, family WHERE inhparent = id)
+  WITH RECURSIVE family (id) AS (
+    SELECT root UNION SELECT t.oid FROM pg_class t JOIN pg_class c ON t.reloftype = c.reltype AND c.relkind = 'c' WHERE c.oid = root
+    UNION SELECT inhrelid FROM pg_inherits, family WHERE inhparent = id)
   SELECT bool_and(pg_relation_size(id) = 0) FROM family
 $$;
 
@@ -358,8 +364,8 @@ BEGIN
                    UNION SELECT adrelid, adnum FROM pg_depend JOIN pg_attrdef d ON (classid, objid) = ('pg_attrdef'::regclass, d.oid)
                     WHERE (refclassid, refobjid) = ('pg_class'::regclass, s.seqrelid))
                    AND attrelid IN (SELECT oid FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence = 'p') LOOP
-      EXECUTE format('SELECT %s(%2$I) FROM %3$s WHERE %2$I > $1 AND %2$I < $2', CASE WHEN step > 0 THEN 'max' ELSE 'min' END, used.attname, used.relation)
-        INTO highest USING s.seqmin, s.seqmax;
+      highest := quorum_sites.site_query_as_owner(used.relation, format('SELECT %s(%2$I) FROM %3$s WHERE %2$I > %4$s AND %2$I < %5$s',
+        CASE WHEN step > 0 THEN 'max' ELSE 'min' END, used.attname, used.relation, s.seqmin, s.seqmax));
       lowest := CASE WHEN step > 0 THEN greatest(lowest, highest + 1) ELSE least(lowest, highest - 1) END;
     END LOOP;
     -- Division of numerics would round large quotients.
@@ -486,16 +492,12 @@ COMMENT ON FUNCTION quorum.site_disable IS 'catches up, leaves the journal, and 
 
 CREATE FUNCTION quorum.site_checksums(OUT object text, OUT checksum text) RETURNS SETOF record LANGUAGE plpgsql STABLE
 SET search_path = pg_catalog, pg_temp SET DateStyle = ISO SET IntervalStyle = postgres SET TimeZone = UTC SET extra_float_digits = 3
-SET bytea_output = hex SET lc_monetary = 'C' SET quote_all_identifiers = off SET standard_conforming_strings = on AS $$
+SET bytea_output = hex SET lc_monetary = 'C' SET quote_all_identifiers = off SET standard_conforming_strings = on SET jit = off AS $$
 DECLARE
   schemas CONSTANT oid[] := ARRAY(SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|quorum$|quorum_sites$)');
   relations CONSTANT oid[] := ARRAY(SELECT oid FROM pg_class WHERE relnamespace = ANY (schemas));
-  sum CONSTANT text := 'SELECT count(*) || '':'' || coalesce(sum(hashtextextended(ROW(t.*)::text COLLATE "C", 0)), 0) FROM ONLY %s t';
 BEGIN
-  FOR object IN SELECT oid::regclass::text FROM pg_class WHERE oid = ANY (relations) AND relkind = 'r' LOOP
-    EXECUTE format(sum, object) INTO checksum;
-    RETURN NEXT;
-  END LOOP;
+  RETURN QUERY SELECT oid::regclass::text, quorum_sites.site_checksum(oid) FROM pg_class WHERE oid = ANY (relations) AND relkind = 'r';
   RETURN QUERY SELECT 'all ' || kind, count(*) || ':' || sum(hashtextextended(line COLLATE "C", 0)) FROM (
     SELECT 'relations', ROW(oid::regclass, relkind, relowner::regrole, relacl, relrowsecurity, pg_get_expr(relpartbound, oid))::text
       FROM pg_class WHERE oid = ANY (relations)

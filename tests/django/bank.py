@@ -88,7 +88,8 @@ def transfer_once(reference: uuid.UUID) -> None:
         if transfer.is_declined:
             print("declined", reference)
         assert Transfer.objects.get(id=transfer.id).is_declined == transfer.is_declined
-    except (OperationalError, InterfaceError) as error:
+    # The last one follows when the rollback to a savepoint has failed.
+    except (OperationalError, InterfaceError, transaction.TransactionManagementError) as error:
         if outcome == "unknown" and getattr(error.__cause__, "pgcode", None) not in UNKNOWN_OUTCOMES:
             outcome = "failed"
         connection.close()

@@ -16,6 +16,10 @@ impl KeyName {
         KeyName(xxh3_64_with_seed(part, self.0))
     }
 
+    pub fn hash(self) -> u64 {
+        self.0
+    }
+
     pub fn shared(self) -> Key {
         Key(self.0 & !1)
     }

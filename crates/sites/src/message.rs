@@ -71,6 +71,14 @@ pub enum Refusal {
     Outdated = 4,
 }
 
+impl Refusal {
+    /// Whether it counts for [`Contender::losses`]. A reservation does not: a near session can try so often during one that it
+    /// would take it over.
+    pub fn is_loss(self) -> bool {
+        self == Refusal::Conflict
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// May only be sent when the journal is durable up to this position.

@@ -33,7 +33,7 @@ pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
         "doctor" => setup::install_promtool(),
         "drivers" => setup::install_pgbouncer().and_then(|_| setup::install_drivers()),
         "extensions" => setup::install_extension_packages(|_| true),
-        "forwarding" if length != Length::Short => setup::install_django(),
+        "forwarding" | "sites" if length != Length::Short => setup::install_django(),
         "images" => package::prepare_images_test(major),
         "kubelet" => {
             setup::install_kubernetes()?;

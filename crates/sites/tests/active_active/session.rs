@@ -159,7 +159,7 @@ impl Session {
                 }
             }
             Outcome::Refused(refusal) => {
-                self.contender.losses += u32::from(matches!(refusal, Refusal::Conflict | Refusal::Reserved));
+                self.contender.losses += u32::from(refusal.is_loss());
                 let event = match refusal {
                     Refusal::Conflict => "refused: conflict",
                     Refusal::Fenced => "refused: fenced",

@@ -20,6 +20,7 @@ use super::{commit, transaction};
 use crate::os::elf::{ElfError, MainProgram};
 use crate::os::patch;
 use crate::pg::sites::backend::{self, Process};
+use crate::pg::sites::statements::{self, End};
 use crate::pg::version;
 
 pub const REASON: &str = "a transaction at another site has committed first";
@@ -32,8 +33,10 @@ type EpollWait = unsafe extern "C-unwind" fn(c_int, *mut libc::epoll_event, c_in
 static NEXT_WAIT: OnceLock<EpollWait> = OnceLock::new();
 
 thread_local! {
-    /// The client believes that it is still in the transaction that was rolled back.
+    /// The client has not yet ended the transaction that was rolled back. Until then every error is 40001, even after the first: a
+    /// driver answers that with a rollback to a savepoint, which is gone.
     static IS_ROLLED_BACK: Cell<bool> = const { Cell::new(false) };
+    static IS_CLIENT_ENDING: Cell<bool> = const { Cell::new(false) };
     /// In the applier: the blocking transactions, and since when.
     static BLOCKERS: RefCell<Vec<(Process, u32, Instant)>> = const { RefCell::new(Vec::new()) };
 }
@@ -168,6 +171,26 @@ pub unsafe extern "C-unwind" fn roll_back_if_idle() {
     IS_ROLLED_BACK.set(true);
 }
 
+/// Decides about a utility statement in a transaction that was rolled back. Returns false if it is to succeed without running.
+///
+/// Drivers hide an error at the end of a savepoint, so that is left to the next statement. A COMMIT fails only in the transaction's
+/// callback, so that it still ends the transaction.
+///
+/// # Safety
+/// `node` must be a utility statement.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn should_run(node: *mut pg_sys::Node) -> bool {
+    // SAFETY: guaranteed by the caller, and this process's transaction state.
+    match unsafe { (statements::end_of(node), pg_sys::IsAbortedTransactionBlockState()) } {
+        (Some(End::Savepoint), false) => return false,
+        (Some(End::Transaction), false) => IS_CLIENT_ENDING.set(true),
+        // The end of a failed transaction calls no callback.
+        (Some(End::Transaction), true) => IS_ROLLED_BACK.set(false),
+        _ => transaction::lose(REASON),
+    }
+    true
+}
+
 pub fn raise_if_rolled_back() {
     if is_rolled_back() {
         transaction::lose(REASON);
@@ -182,7 +205,9 @@ pub fn raise_if_lost() {
 
 /// Called at the end of each transaction, which has given up its number by then.
 pub fn end_transaction() {
-    IS_ROLLED_BACK.set(false);
+    if IS_CLIENT_ENDING.take() {
+        IS_ROLLED_BACK.set(false);
+    }
     if Process::current().is_some_and(|process| session_of(process).loser.swap(0, SeqCst) != 0) {
         commit::count_loss();
         // SAFETY: a flag of this process. The cancel was meant for the transaction that has ended.

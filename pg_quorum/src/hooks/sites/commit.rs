@@ -86,8 +86,10 @@ pub fn submit(writes: &WriteSet, applied: Position, fence: Option<Fence>) {
         Ok(Outcome::Canceled) => "the request did not reach the journal",
         Ok(Outcome::Refused(Refusal::Fenced)) => "another transaction is changing the schema",
         Ok(Outcome::Refused(Refusal::Outdated)) => "the journal has restarted",
-        Ok(Outcome::Refused(Refusal::Conflict | Refusal::Reserved)) => {
-            count_loss();
+        Ok(Outcome::Refused(refusal @ (Refusal::Conflict | Refusal::Reserved))) => {
+            if refusal.is_loss() {
+                count_loss();
+            }
             "a transaction at another site goes first"
         }
         Err(trouble) => {

@@ -14,39 +14,14 @@ use pgrx::pg_sys::{
 use sites::{Answer, Change, Position, Request, Statement, Token};
 
 use super::connection::{self, RETRY_PAUSE};
+use super::effects::Effects;
 use super::state::{self, site};
 use super::transaction::{self, Fence};
 use super::{applier, blockers, refusals, session, snapshots};
-use crate::pg::session::nodes::text;
-use crate::pg::sites::objects::{self, Touched};
-use crate::pg::sites::statements::{self, Forecast, Kind, SETTINGS, mentions};
+use crate::pg::sites::objects;
+use crate::pg::sites::statements::{self, Kind, SETTINGS};
 use crate::pg::sites::{backend, refuse};
 use crate::settings::sites as settings;
-
-/// They return the same at all sites, because a statement's start times travel with it.
-const CLOCKS: [u32; 3] = [
-    pg_sys::F_NOW,
-    pg_sys::F_TRANSACTION_TIMESTAMP,
-    pg_sys::F_STATEMENT_TIMESTAMP,
-];
-/// The system columns and the casts whose values differ between sites, though no function computes them.
-const LOCAL_VALUES: [&str; 15] = [
-    "cmax",
-    "cmin",
-    "ctid",
-    "tableoid",
-    "xmax",
-    "xmin",
-    "regclass",
-    "regcollation",
-    "regnamespace",
-    "regoper",
-    "regoperator",
-    "regproc",
-    "regprocedure",
-    "regrole",
-    "regtype",
-];
 
 static NEXT: OnceLock<pg_sys::ProcessUtility_hook_type> = OnceLock::new();
 
@@ -55,12 +30,10 @@ static NEXT: OnceLock<pg_sys::ProcessUtility_hook_type> = OnceLock::new();
 struct Running {
     savepoint: SubTransactionId,
     text: CString,
-    forecast: Forecast,
     /// The roles and the settings at its start.
     users: [Vec<u8>; 2],
     settings: Vec<(&'static str, Vec<u8>)>,
-    touched: Touched,
-    mutable_function: Option<Oid>,
+    effects: Effects,
 }
 
 thread_local! {
@@ -101,24 +74,22 @@ pub fn note_object(access: ObjectAccessType::Type, catalog: Oid, object: Oid, co
         return false;
     }
     let is_temporary = objects::is_dropping_temporary(access, catalog, object);
-    RUNNING.with_borrow_mut(|running| {
-        running.iter_mut().for_each(|running| {
-            running
-                .touched
-                .note(access, (catalog, object, column), is_temporary)
-        })
+    note(|effects| {
+        effects
+            .touched
+            .note(access, (catalog, object, column), is_temporary)
     });
     true
 }
 
-pub fn note_mutable_function(function: Oid) {
-    if IS_SHARED.get() && !CLOCKS.contains(&function.to_u32()) {
-        RUNNING.with_borrow_mut(|running| {
-            running
-                .iter_mut()
-                .for_each(|running| running.mutable_function = Some(function))
-        });
+pub fn note_mutable_function(function: Oid, is_volatile: bool) {
+    if IS_SHARED.get() {
+        note(|effects| effects.note_function(function, is_volatile));
     }
+}
+
+fn note(change: impl FnOnce(&mut Effects)) {
+    RUNNING.with_borrow_mut(|running| running.as_mut().map(|running| change(&mut running.effects)));
 }
 
 /// Has no pgrx guard, and holds nothing that needs dropping.
@@ -139,6 +110,9 @@ unsafe extern "C-unwind" fn process_utility(
         .expect("`utility` has registered its hook before");
     // SAFETY: the arguments that this hook was called with.
     unsafe {
+        if blockers::is_rolled_back() && !blockers::should_run((*statement).utilityStmt) {
+            return;
+        }
         let is_outermost_ddl = prepare(statement, source, context);
         next(
             statement,
@@ -166,17 +140,11 @@ unsafe extern "C-unwind" fn prepare(
 ) -> bool {
     // SAFETY: guaranteed by the caller. This holds for all blocks here.
     let (statement, node) = unsafe { (&*statement, (*statement).utilityStmt) };
-    // A COMMIT fails in the transaction's callback, so that it still ends the transaction.
-    // SAFETY: as above.
-    if !unsafe { statements::ends_transaction(node) } {
-        blockers::raise_if_rolled_back();
-    }
     let is_nested = RUNNING.with_borrow(Option::is_some);
+    let is_subcommand = context == ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND;
     // PostgreSQL makes up subcommands of its own. The only one that needs a check comes from a change of an identity column.
     // SAFETY: as above.
-    if context == ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND
-        && unsafe { (*node).type_ } != NodeTag::T_AlterSeqStmt
-    {
+    if is_subcommand && unsafe { (*node).type_ } != NodeTag::T_AlterSeqStmt {
         return false;
     }
     // SAFETY: as above.
@@ -185,27 +153,33 @@ unsafe extern "C-unwind" fn prepare(
         // SAFETY: in a transaction.
         unsafe { session::before_statement() };
     }
-    // These run no code of users, and must be able to check a value of `role`. The applier restores its restrictions afterwards.
-    // SAFETY: as above.
-    unsafe {
-        if IS_REPLAY_NEXT.take()
-            && matches!(
+    if IS_REPLAY_NEXT.take() {
+        // These run no code of users, and must be able to check a value of `role`. The applier restores its restrictions afterwards.
+        // SAFETY: as above.
+        unsafe {
+            if matches!(
                 (*node).type_,
                 NodeTag::T_AlterRoleSetStmt | NodeTag::T_AlterDatabaseSetStmt
-            )
-        {
-            pg_sys::SetUserIdAndSecContext(pg_sys::GetUserId(), 0);
+            ) {
+                pg_sys::SetUserIdAndSecContext(pg_sys::GetUserId(), 0);
+            }
         }
-    }
-    if settings::has_local_changes() || applier::is_this_process() && is_nested {
         return false;
     }
+    if settings::has_local_changes() {
+        return false;
+    }
+    // SAFETY: a plain variable of this process.
+    let is_part = is_nested && (is_subcommand || unsafe { pg_sys::creating_extension });
     match kind {
         Kind::Notify => refusals::check_signal("NOTIFY"),
         Kind::Refused(what) if transaction::begin_write() => refuse(&what),
-        Kind::Ddl if applier::is_this_process() => refuse("DDL by the functions of an index"),
+        Kind::Ddl if is_part => {}
+        Kind::Ddl if is_nested || applier::is_this_process() => {
+            refuse("DDL by a function that other DDL or an index calls")
+        }
         // SAFETY: as above.
-        Kind::Ddl if !is_nested => return unsafe { begin(statement, CStr::from_ptr(source)) },
+        Kind::Ddl => return unsafe { begin(statement, CStr::from_ptr(source)) },
         _ => {}
     }
     false
@@ -245,15 +219,13 @@ unsafe fn begin(statement: &PlannedStmt, source: &CStr) -> bool {
             } else {
                 CString::default()
             },
-            forecast: forecast(),
             users: [pg_sys::GetUserId(), pg_sys::GetSessionUserId()].map(|role| {
                 CStr::from_ptr(pg_sys::GetUserNameFromId(role, false))
                     .to_bytes()
                     .to_vec()
             }),
             settings: SETTINGS.into_iter().filter_map(setting).collect(),
-            touched: Touched::default(),
-            mutable_function: None,
+            effects: Effects::of(forecast()),
         }
     };
     RUNNING.set(Some(running));
@@ -297,29 +269,12 @@ unsafe extern "C-unwind" fn finish() {
     let (running, is_shared) = (RUNNING.take().expect("DDL is running"), IS_SHARED.take());
     // SAFETY: in a transaction, after a statement.
     unsafe { pg_sys::CommandCounterIncrement() };
-    if let Some(schema) = objects::temporary_schema() {
-        let lifetimes = running.touched.lifetimes();
-        if lifetimes.has_permanent && (lifetimes.has_temporary || !is_shared) {
-            refuse("DDL on both temporary and permanent objects");
-        }
-        if lifetimes.has_temporary || !is_shared {
-            return;
-        }
-        let names = backend::run_as_superuser(&format!(
-            "SELECT quorum_sites.site_names_in('{}'::oid)",
-            schema.to_u32()
-        ));
-        let source = running.text.to_bytes();
-        let names_schema = source
-            .windows(8)
-            .any(|word| word.eq_ignore_ascii_case(b"pg_temp.") || word.eq_ignore_ascii_case(b"pg_temp_"));
-        if names_schema || names.iter().any(|name| mentions(source, name)) {
-            refuse("this DDL while it mentions a temporary object of the session");
-        }
+    let effects = &running.effects;
+    if !effects.is_for_all_sites(running.text.to_bytes(), is_shared) {
+        return;
     }
-    assert!(is_shared, "a temporary relation has a temporary schema");
-    check_relations(&running);
-    align_sequences(&running.touched);
+    effects.check(running.text.to_bytes());
+    effects.align_sequences();
     let [current_user, session_user] = &running.users;
     let statement = Statement {
         text: running.text.to_bytes(),
@@ -342,88 +297,6 @@ unsafe extern "C-unwind" fn finish() {
     transaction::push(&Change::Statement(statement), []);
 }
 
-fn oid_array(oids: &[Oid]) -> String {
-    format!(
-        "'{{{}}}'::oid[]",
-        Vec::from_iter(oids.iter().map(|oid| oid.to_u32().to_string())).join(",")
-    )
-}
-
-/// Refuses relations that sites cannot share, and values that another site would compute differently.
-fn check_relations(running: &Running) {
-    let (forecast, mut relations) = (running.forecast, running.touched.relations());
-    relations.extend(forecast.altered_table);
-    let query = format!(
-        "SELECT problem FROM quorum_sites.site_problems({}) WHERE prevents_sites",
-        oid_array(&relations)
-    );
-    if !relations.is_empty()
-        && let Some(problem) = backend::run_as_superuser(&query).first()
-    {
-        refuse(&String::from_utf8_lossy(problem));
-    }
-    // SAFETY: catalog lookups in a transaction.
-    let (function, draws_numbers) = unsafe {
-        let function = running
-            .mutable_function
-            .filter(|_| !forecast.builds_index)
-            .map(|function| text(pg_sys::get_func_name(function)));
-        (
-            function,
-            forecast.adds_column && !sequences_among(running.touched.created_relations()).is_empty(),
-        )
-    };
-    let is_mentioned =
-        |word: &&str| forecast.computes_values && mentions(running.text.to_bytes(), word.as_bytes());
-    let source = function
-        .or(draws_numbers.then(|| "a sequence".to_owned()))
-        .or(LOCAL_VALUES.into_iter().find(is_mentioned).map(str::to_owned));
-    let is_empty = |table: Oid| {
-        backend::run_as_superuser(&format!(
-            "SELECT quorum_sites.site_is_empty('{}'::oid)",
-            table.to_u32()
-        )) == [b"t"]
-    };
-    if let Some(source) = source
-        && !forecast.altered_table.is_some_and(is_empty)
-    {
-        refuse(&format!(
-            "DDL that computes values with {source}, which is not immutable"
-        ));
-    }
-}
-
-fn sequences_among(relations: &[Oid]) -> Vec<Oid> {
-    // SAFETY: a catalog lookup in a transaction.
-    Vec::from_iter(
-        relations
-            .iter()
-            .copied()
-            .filter(|id| unsafe { pg_sys::get_rel_relkind(*id) } as u8 == pg_sys::RELKIND_SEQUENCE),
-    )
-}
-
-/// Gives this site its own numbers of the sequences that a statement has created or restarted.
-fn align_sequences(touched: &Touched) {
-    // TRUNCATE does not report the sequences that it restarts.
-    let restarts_any = touched.has_truncated();
-    let (changed, created) = (
-        sequences_among(&touched.relations()),
-        sequences_among(touched.created_relations()),
-    );
-    if restarts_any || !changed.is_empty() {
-        let changed = if restarts_any {
-            "NULL::oid[]".to_owned()
-        } else {
-            oid_array(&changed)
-        };
-        backend::run_as_superuser(&format!(
-            "SELECT quorum_sites.site_align_sequences({changed}, {}, false)",
-            oid_array(&created)
-        ));
-    }
-}
-
 /// Runs DDL of the journal in the applier.
 pub fn replay(run: impl FnOnce()) {
     RUNNING.set(Some(Running {
@@ -433,8 +306,8 @@ pub fn replay(run: impl FnOnce()) {
     }));
     IS_REPLAY_NEXT.set(true);
     run();
-    let touched = RUNNING.take().expect("DDL is running").touched;
+    let effects = RUNNING.take().expect("DDL is running").effects;
     // SAFETY: in a transaction, after a statement.
     unsafe { pg_sys::CommandCounterIncrement() };
-    align_sequences(&touched);
+    effects.align_sequences();
 }

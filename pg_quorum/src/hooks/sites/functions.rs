@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 use pgrx::iter::TableIterator;
+use pgrx::pg_sys::Oid;
 use pgrx::{PgSqlErrorCode, name, pg_extern};
 use sites::{Answer, Request};
 
@@ -11,6 +12,7 @@ use super::state::{self, Mode, site, try_site};
 use super::{connection, snapshots, transaction};
 use crate::pg::report;
 use crate::pg::sites::backend::{self, c_text};
+use crate::pg::sites::checksum;
 
 /// SQL declares it `pg_lsn`, which has the same datum.
 type PgLsn = i64;
@@ -87,4 +89,17 @@ fn site_request_checksums() -> Option<PgLsn> {
         Answer::Accepted(position) => Some(position.0.cast_signed()),
         Answer::Refused(_) => None,
     }
+}
+
+#[pg_extern]
+fn site_checksum(table: Oid) -> String {
+    let (rows, sum) = checksum::checksum(table);
+    format!("{rows}:{sum:016x}")
+}
+
+/// Returns the value of a query on a user's table. The planner may call the functions of its indexes.
+#[pg_extern]
+fn site_query_as_owner(table: Oid, query: &[u8]) -> Option<String> {
+    let value = backend::run_as_owner(table, &c_text(query)).pop()?;
+    Some(String::from_utf8_lossy(&value).into_owned())
 }

@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | begins after the latest commit of all sites | [`snapshots`] |
 //! | has its rows and locks noted | [`capture`], [`transaction`] |
-//! | has its DDL noted, and other things refused | [`ddl`], [`refusals`] |
+//! | has its DDL noted, and other things refused | [`ddl`], [`effects`], [`refusals`] |
 //! | asks the journal, and commits in its turn | [`commit`], [`connection`], [`journal`] |
 //! | reaches the other sites | [`stream`], [`applier`], [`replay`] |
 //! | loses if it is in the applier's way | [`blockers`] |
@@ -17,6 +17,7 @@ mod capture;
 mod commit;
 mod connection;
 mod ddl;
+mod effects;
 mod functions;
 mod guard;
 mod journal;

@@ -53,7 +53,7 @@ unsafe extern "C-unwind" fn check_function(function: Oid) {
     let name = unsafe {
         let volatility = pg_sys::func_volatile(function) as u8;
         if volatility != pg_sys::PROVOLATILE_IMMUTABLE {
-            ddl::note_mutable_function(function);
+            ddl::note_mutable_function(function, volatility == pg_sys::PROVOLATILE_VOLATILE);
         }
         if volatility != pg_sys::PROVOLATILE_VOLATILE || function.to_u32() >= pg_sys::FirstGenbkiObjectId {
             return;

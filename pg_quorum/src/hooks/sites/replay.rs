@@ -55,7 +55,12 @@ fn run(statement: &Statement<'_>) {
         for (name, value) in &statement.settings {
             backend::set_for_now(&c_text(name), &c_text(value));
         }
-        backend::run(&c_text(statement.text));
+        let text = c_text(statement.text);
+        // SAFETY: the server's log shows this with an error. The copy outlasts that, and the variable is reset before it is freed.
+        unsafe { pg_sys::debug_query_string = pg_sys::pstrdup(text.as_ptr()) };
+        backend::run(&text);
+        // SAFETY: a plain variable of this process.
+        unsafe { pg_sys::debug_query_string = std::ptr::null() };
     });
     // SAFETY: the role with which this worker has connected.
     unsafe { pg_sys::SetSessionAuthorization(SUPERUSER, true) };

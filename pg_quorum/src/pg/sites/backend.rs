@@ -10,6 +10,7 @@ use super::mismatch;
 use crate::pg::version;
 
 pub const SUPERUSER: Oid = Oid::from_u32(pg_sys::BOOTSTRAP_SUPERUSERID);
+const RESTRICTED: u32 = pg_sys::SECURITY_LOCAL_USERID_CHANGE | pg_sys::SECURITY_RESTRICTED_OPERATION;
 
 pub fn c_text(bytes: &[u8]) -> CString {
     CString::new(bytes).unwrap_or_else(|_| mismatch("a text has a zero byte"))
@@ -43,11 +44,10 @@ pub fn in_scratch_memory<T>(work: impl FnOnce() -> T) -> T {
 /// Runs `work` as a role that it cannot change, and undoes its settings. After an error, the abort does that.
 pub fn as_role<T>(role: Oid, work: impl FnOnce() -> T) -> T {
     let (mut user, mut security) = (Oid::INVALID, 0);
-    let restricted = pg_sys::SECURITY_LOCAL_USERID_CHANGE | pg_sys::SECURITY_RESTRICTED_OPERATION;
     // SAFETY: in a transaction; as `vacuum_rel` does it (vacuum.c 15.18).
     unsafe {
         pg_sys::GetUserIdAndSecContext(&raw mut user, &raw mut security);
-        pg_sys::SetUserIdAndSecContext(role, security | restricted as c_int);
+        pg_sys::SetUserIdAndSecContext(role, security | RESTRICTED as c_int);
         let level = pg_sys::NewGUCNestLevel();
         let result = work();
         pg_sys::AtEOXact_GUC(false, level);
@@ -83,6 +83,20 @@ pub fn run_as_superuser(statement: &str) -> Vec<Vec<u8>> {
         set_for_now(c"search_path", c"pg_catalog, pg_temp");
         run(&c_text(statement.as_bytes()))
     })
+}
+
+/// Like [`run`], as the owner of a table, and without its policies.
+pub fn run_as_owner(table: Oid, statement: &CStr) -> Vec<Vec<u8>> {
+    // SAFETY: in a transaction. `as_role` restores the flags.
+    unsafe {
+        let table = pg_sys::table_open(table, pg_sys::AccessShareLock as c_int);
+        let owner = (*(*table).rd_rel).relowner;
+        pg_sys::table_close(table, pg_sys::NoLock as c_int);
+        as_role(owner, || {
+            pg_sys::SetUserIdAndSecContext(owner, (RESTRICTED | pg_sys::SECURITY_NOFORCE_RLS) as c_int);
+            run(statement)
+        })
+    }
 }
 
 /// Changes a setting until the innermost [`as_role`] ends.

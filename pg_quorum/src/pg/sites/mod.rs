@@ -1,6 +1,7 @@
 //! What sites need from PostgreSQL: rows in a form that all sites share, the kinds of statements, and the state of a process.
 
 pub mod backend;
+pub mod checksum;
 pub mod objects;
 pub mod statements;
 pub mod tables;

@@ -228,19 +228,25 @@ fn detaches_concurrently(command: &pg_sys::AlterTableCmd) -> bool {
     }
 }
 
-/// Whether it is COMMIT or ROLLBACK.
-///
+/// What a statement ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum End {
+    Transaction,
+    Savepoint,
+}
+
 /// # Safety
 /// See [`classify`].
-pub unsafe fn ends_transaction(node: *mut Node) -> bool {
-    use pg_sys::TransactionStmtKind::{TRANS_STMT_COMMIT, TRANS_STMT_ROLLBACK};
+pub unsafe fn end_of(node: *mut Node) -> Option<End> {
+    use pg_sys::TransactionStmtKind::*;
     // SAFETY: guaranteed by the caller; a node is of the type that its tag names.
-    unsafe {
-        (*node).type_ == NodeTag::T_TransactionStmt
-            && matches!(
-                (*node.cast::<pg_sys::TransactionStmt>()).kind,
-                TRANS_STMT_COMMIT | TRANS_STMT_ROLLBACK
-            )
+    let kind = unsafe {
+        ((*node).type_ == NodeTag::T_TransactionStmt).then(|| (*node.cast::<pg_sys::TransactionStmt>()).kind)
+    };
+    match kind? {
+        TRANS_STMT_COMMIT | TRANS_STMT_ROLLBACK => Some(End::Transaction),
+        TRANS_STMT_RELEASE | TRANS_STMT_ROLLBACK_TO => Some(End::Savepoint),
+        _ => None,
     }
 }
 
@@ -249,6 +255,8 @@ pub unsafe fn ends_transaction(node: *mut Node) -> bool {
 pub struct Forecast {
     /// Its target is a temporary relation.
     pub is_temporary: bool,
+    /// It may change something permanent without reporting that.
+    pub is_permanent: bool,
     /// The table of an ALTER TABLE, which may use any function if it has no rows.
     pub altered_table: Option<Oid>,
     pub adds_column: bool,
@@ -320,6 +328,11 @@ pub unsafe fn forecast(node: *mut Node) -> Forecast {
             }
             _ => false,
         };
+        forecast.is_permanent = !forecast.is_temporary
+            && matches!(
+                (*node).type_,
+                NodeTag::T_AlterTableStmt | NodeTag::T_DropOwnedStmt | NodeTag::T_ReassignOwnedStmt
+            );
         forecast
     }
 }

@@ -5,8 +5,10 @@ mod main_path;
 mod rig;
 
 mod long {
+    mod applications;
     mod conflicts;
     mod failures;
+    mod isolation;
     mod membership;
     mod refusals;
     mod regression;

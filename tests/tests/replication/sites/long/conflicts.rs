@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pg_quorum_tests::region_link::Link;
 use pg_quorum_tests::{sql, wait_for};
@@ -140,6 +140,26 @@ fn a_far_site_gets_its_turn() {
     let link = Link::default();
     let far = rig.add_site(Some(&conninfo(&[link.port_to(rig.journal.server.port)])));
     link.set_delay(Duration::from_millis(40));
+    for has_local_snapshots in [false, true] {
+        let mut client = far.connect();
+        sql::execute(
+            &mut client,
+            &format!("SET pg_quorum.site_local_snapshots = {has_local_snapshots}"),
+        );
+        let statements = [&["BEGIN"][..], &["UPDATE hot SET n = 0"; 5], &["COMMIT"]].concat();
+        let mut times = [(); 11].map(|()| {
+            let began = Instant::now();
+            statements
+                .iter()
+                .for_each(|statement| sql::execute(&mut client, statement));
+            began.elapsed()
+        });
+        times.sort();
+        println!(
+            "five writes at 40 ms each way, local snapshots {has_local_snapshots}: {:?}",
+            times[5]
+        );
+    }
     let must_stop = AtomicBool::new(false);
     let increment = |client: &mut postgres::Client| match client.batch_execute("UPDATE hot SET n = n + 1") {
         Ok(()) => 1,
@@ -195,7 +215,12 @@ fn no_state_of_a_client_holds_the_applier() {
         assert_eq!(site.value("SELECT n FROM t"), committed);
     };
     let mut client = site.connect();
-    for next in ["SELECT 1", "COMMIT", "ROLLBACK TO s", "SELECT FROM scratch"] {
+    for next in [
+        "SELECT 1",
+        "COMMIT",
+        "ROLLBACK TO s; RELEASE s; COMMIT",
+        "SELECT FROM scratch",
+    ] {
         sql::execute(
             &mut client,
             &format!("BEGIN; CREATE TEMP TABLE scratch (); {LOCK}; SAVEPOINT s"),
@@ -205,6 +230,9 @@ fn no_state_of_a_client_holds_the_applier() {
         }
         overtake();
         assert_fails(&mut client, next, CONFLICT);
+        if !next.ends_with("COMMIT") {
+            assert_fails(&mut client, "ROLLBACK TO s", CONFLICT);
+        }
         sql::execute(&mut client, "ROLLBACK; SELECT 1");
     }
     let stubborn = "DO $$ BEGIN LOOP BEGIN PERFORM pg_sleep(600); EXCEPTION WHEN query_canceled THEN END; END LOOP; END $$";

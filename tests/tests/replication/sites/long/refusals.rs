@@ -73,6 +73,13 @@ fn what_would_stay_at_one_site_is_refused() {
         "ALTER TABLE t ADD r int DEFAULT 'loose'::regclass::int",
         "ALTER TABLE t ALTER n TYPE bigint USING pg_backend_pid()",
         "CREATE DOMAIN chance AS float8 DEFAULT random(); ALTER TABLE t ADD r chance",
+        "CREATE DOMAIN chance AS float8 DEFAULT random(); CREATE TYPE c AS (n int); CREATE TABLE u OF c; INSERT INTO u VALUES (1);
+         ALTER TYPE c ADD ATTRIBUTE r chance CASCADE",
+        "CREATE TABLE u (); ALTER TABLE u ADD tenant text DEFAULT current_setting('application_name')",
+        "CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS 'BEGIN GRANT ALL ON t TO PUBLIC; RETURN 1; END';
+         ALTER TABLE scratch ADD r int DEFAULT f()",
+        "CREATE ROLE o; ALTER TABLE scratch OWNER TO o; GRANT ALL ON t TO o; DROP OWNED BY o",
+        "GRANT ALL ON scratch TO PUBLIC",
         "ALTER SEQUENCE t_id_seq INCREMENT 2",
         "CREATE SEQUENCE s CYCLE",
         "CREATE INDEX CONCURRENTLY ON t (n)",
@@ -154,6 +161,9 @@ fn the_applier_has_only_the_owners_rights() {
         rig.sites[1].value("SELECT tableowner FROM pg_tables WHERE tablename = 'u'"),
         "app"
     );
+    rig.sites[0].execute("SET SESSION AUTHORIZATION app; ALTER TABLE t ADD n int; CREATE SEQUENCE s OWNED BY t.n; CREATE INDEX ON t (app.who('the planner'))");
+    rig.assert_equal();
+    rig.sites[1].execute("SELECT quorum.site_disable()");
     let log = std::fs::read_to_string(&rig.sites[1].server.log).expect("read the log");
     assert!(
         log.contains("the index runs as app") && log.contains("the default runs as app"),

@@ -27,12 +27,7 @@ fn dump(site: &Database) -> Vec<String> {
 /// A row of `probes` has a table's checksum at its origin. Its index makes each site compute that again, in the journal's order.
 const PROBES: &str = "
     CREATE SCHEMA probe; GRANT USAGE ON SCHEMA probe TO PUBLIC;
-    CREATE FUNCTION probe.checksum(name text) RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog
-      SET DateStyle = ISO SET IntervalStyle = postgres SET TimeZone = UTC SET extra_float_digits = 3 SET bytea_output = hex AS $$
-    BEGIN
-      EXECUTE 'SELECT count(*) || '':'' || sum(hashtext(ROW(t.*)::text)) FROM ONLY ' || name || ' t' INTO name;
-      RETURN name;
-    END $$;
+    CREATE FUNCTION probe.checksum(name text) RETURNS text SECURITY DEFINER RETURN quorum_sites.site_checksum(name::regclass);
     CREATE FUNCTION probe.compare(name text, checksum text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS $$
     BEGIN
       ASSERT probe.checksum(name) IS NOT DISTINCT FROM checksum, name || ' differs';
@@ -123,12 +118,10 @@ fn each_regression_script_is_refused_or_leaves_equal_sites() {
                     .or_default() += 1;
             }
         }
-        let began = std::time::Instant::now();
         let checksums = "SELECT string_agg(object || ' ' || checksum, E'\\n' ORDER BY object) FROM quorum.site_checksums()";
         let [one, other] = [0, 1].map(|site| rig.sites[site].value(checksums));
         let different = Vec::from_iter(one.lines().zip(other.lines()).filter(|(one, other)| one != other));
         assert!(one == other, "after {script}: {different:?}");
-        println!("{script}: {:?}", began.elapsed());
     }
     let [one, other] = [0, 1].map(|site| dump(&rig.sites[site]));
     assert_eq!(one.iter().zip(&other).find(|(one, other)| one != other), None);
