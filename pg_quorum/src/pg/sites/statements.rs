@@ -10,7 +10,7 @@ use super::refuse;
 use crate::pg::session::nodes::{list_cells, text};
 
 /// The settings on which the meaning of a statement may depend. Those that a version lacks are left out.
-pub const SETTINGS: [&str; 22] = [
+pub const SETTINGS: [&str; 21] = [
     "allow_system_table_mods",
     "array_nulls",
     "backslash_quote",
@@ -18,7 +18,6 @@ pub const SETTINGS: [&str; 22] = [
     "createrole_self_grant",
     "datestyle",
     "default_table_access_method",
-    "default_text_search_config",
     "default_toast_compression",
     "extra_float_digits",
     "intervalstyle",

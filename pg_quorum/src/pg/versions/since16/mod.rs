@@ -9,7 +9,7 @@ pub use config_files::{TokenizedAuthLine, parameters, with_auth_lines};
 pub use pgrx::pg_sys::{
     DropRelationBuffers as drop_buffers, ResolveRecoveryConflictWithSnapshot as resolve_conflict,
 };
-use pgrx::pg_sys::{ForkNumber, SMgrRelation};
+use pgrx::pg_sys::{self, ForkNumber, SMgrRelation};
 pub use structs::*;
 
 unsafe extern "C-unwind" {
