@@ -10,13 +10,14 @@ use crate::{package, setup};
 /// Suites that need neither `quorumd` nor the extension.
 const SELF_CONTAINED: [&str; 2] = ["redo", "sim"];
 /// Suites that run PostgreSQL's own regression tests.
-const NEED_POSTGRES_SOURCE: [&str; 6] = [
+const NEED_POSTGRES_SOURCE: [&str; 7] = [
     "extensions",
     "forwarding",
     "gateway",
     "recovery",
     "redo",
     "regress",
+    "sites",
 ];
 
 pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
@@ -32,7 +33,7 @@ pub fn prepare(suite: &str, major: PgMajor, length: Length) -> Result<()> {
         "doctor" => setup::install_promtool(),
         "drivers" => setup::install_pgbouncer().and_then(|_| setup::install_drivers()),
         "extensions" => setup::install_extension_packages(|_| true),
-        "forwarding" if length != Length::Short => setup::install_django(),
+        "forwarding" | "sites" if length != Length::Short => setup::install_django(),
         "images" => package::prepare_images_test(major),
         "kubelet" => {
             setup::install_kubernetes()?;
