@@ -6,22 +6,25 @@ SET LOCAL search_path = pg_catalog, pg_temp;
 CREATE SCHEMA quorum_sites;
 COMMENT ON SCHEMA quorum_sites IS 'the internals of sites and of their journal; the functions for users are in the schema quorum';
 
+-- Tables exist only in journals and sites, because a publication FOR ALL TABLES would ask its subscribers for them.
+
 -- The journal of a database with sites. Its entries are in the WAL. An error with the SQLSTATE 55000 stops the site that gets it.
 
-CREATE TABLE quorum_sites.journal_sites (
-  number integer PRIMARY KEY CHECK (number BETWEEN 1 AND 8),
-  name text NOT NULL UNIQUE,
-  slot name NOT NULL,
-  volume uuid UNIQUE,
-  platform text NOT NULL);
-COMMENT ON TABLE quorum_sites.journal_sites IS 'in a journal, its sites; the volume is null until the site is enrolled';
+CREATE TYPE quorum_sites.journal_site AS (number integer, name text, slot name, volume uuid, platform text);
 
-CREATE TABLE quorum_sites.journal_checksums (
-  number integer REFERENCES quorum_sites.journal_sites ON DELETE CASCADE,
-  "position" pg_lsn,
-  checksums jsonb NOT NULL,
-  reported_at timestamptz NOT NULL DEFAULT now(),
-  PRIMARY KEY (number, "position"));
+CREATE FUNCTION quorum_sites.journal_create_tables() RETURNS void LANGUAGE sql AS $$
+  CREATE TABLE quorum_sites.journal_sites OF quorum_sites.journal_site (
+    number PRIMARY KEY CHECK (number BETWEEN 1 AND 8), name NOT NULL UNIQUE, slot NOT NULL, volume UNIQUE, platform NOT NULL);
+  COMMENT ON TABLE quorum_sites.journal_sites IS 'the sites of this journal; the volume is null until the site is enrolled';
+  CREATE TABLE quorum_sites.journal_checksums (
+    number integer REFERENCES quorum_sites.journal_sites ON DELETE CASCADE,
+    "position" pg_lsn,
+    checksums jsonb NOT NULL,
+    reported_at timestamptz NOT NULL DEFAULT now(),
+    PRIMARY KEY (number, "position"));
+  ALTER EXTENSION pg_quorum ADD TABLE quorum_sites.journal_sites;
+  ALTER EXTENSION pg_quorum ADD TABLE quorum_sites.journal_checksums
+$$;
 
 CREATE FUNCTION quorum_sites.journal_certify(request bytea) RETURNS bytea
   LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'journal_certify_wrapper';
@@ -42,9 +45,9 @@ BEGIN
 END $$;
 
 -- The lock on the table lasts until the request has ended, so no request follows the removal of its site.
-CREATE FUNCTION quorum_sites.journal_member(journal uuid, site uuid) RETURNS quorum_sites.journal_sites LANGUAGE plpgsql AS $$
+CREATE FUNCTION quorum_sites.journal_member(journal uuid, site uuid) RETURNS quorum_sites.journal_site LANGUAGE plpgsql AS $$
 DECLARE
-  member quorum_sites.journal_sites;
+  member quorum_sites.journal_site;
 BEGIN
   PERFORM quorum_sites.journal_check_identity(journal);
   SELECT * INTO member FROM quorum_sites.journal_sites WHERE volume = site;
@@ -62,7 +65,7 @@ BEGIN
 END $$;
 
 -- Checks that the journal has all entries after a site's position.
-CREATE FUNCTION quorum_sites.journal_check_site(member quorum_sites.journal_sites, applied pg_lsn, platform text) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION quorum_sites.journal_check_site(member quorum_sites.journal_site, applied pg_lsn, platform text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   slot record;
 BEGIN
@@ -82,7 +85,7 @@ END $$;
 CREATE FUNCTION quorum_sites.journal_admit(journal uuid, site uuid, applied pg_lsn, platform text) RETURNS name
 LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  member CONSTANT quorum_sites.journal_sites := quorum_sites.journal_member(journal, site);
+  member CONSTANT quorum_sites.journal_site := quorum_sites.journal_member(journal, site);
 BEGIN
   PERFORM quorum_sites.journal_check_site(member, applied, platform);
   PERFORM pg_terminate_backend(active_pid, 1000) FROM pg_replication_slots WHERE slot_name = member.slot;
@@ -117,12 +120,13 @@ END $$;
 CREATE FUNCTION quorum_sites.journal_begin(site_name text, site uuid, platform text) RETURNS jsonb
 LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  LOCK quorum_sites.journal_sites IN SHARE ROW EXCLUSIVE MODE;
   IF site = quorum_sites.site_own_volume() THEN
     PERFORM quorum_sites.site_fail('a site cannot be its own journal');
   ELSIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'pg_quorum_journal') THEN
     PERFORM quorum_sites.site_fail('the database is not a journal: call quorum.journal_create() in it');
-  ELSIF EXISTS (SELECT FROM quorum_sites.journal_sites WHERE (name, volume) IS DISTINCT FROM (site_name, site)) THEN
+  END IF;
+  LOCK quorum_sites.journal_sites IN SHARE ROW EXCLUSIVE MODE;
+  IF EXISTS (SELECT FROM quorum_sites.journal_sites WHERE (name, volume) IS DISTINCT FROM (site_name, site)) THEN
     PERFORM quorum_sites.site_fail('the journal already has sites');
   ELSIF NOT EXISTS (SELECT FROM quorum_sites.journal_sites) THEN
     PERFORM quorum_sites.journal_reserve(site_name, site, platform);
@@ -141,7 +145,7 @@ END $$;
 CREATE FUNCTION quorum_sites.journal_enroll(journal uuid, site uuid, site_name text, applied pg_lsn, site_platform text) RETURNS integer
 LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  member quorum_sites.journal_sites;
+  member quorum_sites.journal_site;
 BEGIN
   PERFORM quorum_sites.journal_check_identity(journal);
   UPDATE quorum_sites.journal_sites SET volume = site WHERE name = site_name AND coalesce(volume, site) = site RETURNING * INTO member;
@@ -197,6 +201,9 @@ BEGIN
   ELSIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'pg_quorum_journal') THEN
     CREATE PUBLICATION pg_quorum_journal;
   END IF;
+  IF to_regclass('quorum_sites.journal_sites') IS NULL THEN
+    PERFORM quorum_sites.journal_create_tables();
+  END IF;
   -- Sites trust the messages in this database's WAL.
   FOR routine IN SELECT oid FROM pg_proc WHERE proname = 'pg_logical_emit_message' LOOP
     EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', routine);
@@ -209,16 +216,20 @@ COMMENT ON FUNCTION quorum.journal_create IS 'makes this database a journal, to 
 
 -- A site. Its two tables differ from those of the other sites.
 
-CREATE TABLE quorum_sites.site_state (
-  volume uuid NOT NULL,
-  number integer NOT NULL,
-  name text NOT NULL,
-  journal uuid NOT NULL,
-  conninfo text NOT NULL CHECK (octet_length(conninfo) < 2048));
-COMMENT ON TABLE quorum_sites.site_state IS 'one row if this database is a site or a copy of one; it is a site only in this volume';
+CREATE TYPE quorum_sites.site_identity AS (volume uuid, number integer, name text, journal uuid, conninfo text);
 
-CREATE TABLE quorum_sites.site_progress ("position" pg_lsn NOT NULL) WITH (vacuum_truncate = false);
-COMMENT ON TABLE quorum_sites.site_progress IS 'the highest row is the position in the journal that a snapshot shows';
+-- Without a replica identity, a publication FOR ALL TABLES would forbid deleting their rows.
+CREATE FUNCTION quorum_sites.site_create_tables() RETURNS void LANGUAGE sql AS $$
+  CREATE TABLE quorum_sites.site_state OF quorum_sites.site_identity (
+    volume NOT NULL, number NOT NULL, name NOT NULL, journal NOT NULL, conninfo NOT NULL CHECK (octet_length(conninfo) < 2048));
+  COMMENT ON TABLE quorum_sites.site_state IS 'one row if this database is a site or a copy of one; it is a site only in this volume';
+  CREATE TABLE quorum_sites.site_progress ("position" pg_lsn NOT NULL) WITH (vacuum_truncate = false);
+  COMMENT ON TABLE quorum_sites.site_progress IS 'the highest row is the position in the journal that a snapshot shows';
+  ALTER TABLE quorum_sites.site_state REPLICA IDENTITY FULL;
+  ALTER TABLE quorum_sites.site_progress REPLICA IDENTITY FULL;
+  ALTER EXTENSION pg_quorum ADD TABLE quorum_sites.site_state;
+  ALTER EXTENSION pg_quorum ADD TABLE quorum_sites.site_progress
+$$;
 
 CREATE FUNCTION quorum.site_status(OUT state text, OUT applied pg_lsn, OUT problem text) RETURNS SETOF record
   LANGUAGE c AS 'MODULE_PATHNAME', 'site_status_wrapper';
@@ -243,11 +254,13 @@ CREATE FUNCTION quorum_sites.site_call_text(routine text, VARIADIC arguments tex
 CREATE FUNCTION quorum_sites.site_call(conninfo text, routine text, VARIADIC arguments text[]) RETURNS text
   RETURN convert_from(quorum_sites.site_exchange(conninfo, convert_to(quorum_sites.site_call_text(routine, VARIADIC arguments), 'UTF8')), 'UTF8');
 
-CREATE FUNCTION quorum_sites.site_self() RETURNS quorum_sites.site_state LANGUAGE plpgsql AS $$
+CREATE FUNCTION quorum_sites.site_self() RETURNS quorum_sites.site_identity LANGUAGE plpgsql AS $$
 DECLARE
-  self quorum_sites.site_state;
+  self quorum_sites.site_identity;
 BEGIN
-  SELECT * INTO self FROM quorum_sites.site_state WHERE volume = quorum_sites.site_own_volume();
+  IF to_regclass('quorum_sites.site_state') IS NOT NULL THEN
+    SELECT * INTO self FROM quorum_sites.site_state WHERE volume = quorum_sites.site_own_volume();
+  END IF;
   IF NOT FOUND THEN
     PERFORM quorum_sites.site_fail('this database is not a site');
   END IF;
@@ -386,6 +399,9 @@ BEGIN
     PERFORM quorum_sites.site_fail('enabling, enrolling or disabling a site needs the isolation level READ COMMITTED');
   END IF;
   PERFORM quorum_sites.site_begin_switch(catches_up);
+  IF to_regclass('quorum_sites.site_state') IS NULL THEN
+    PERFORM quorum_sites.site_create_tables();
+  END IF;
 END $$;
 
 CREATE FUNCTION quorum_sites.site_become(site_number integer, site_name text, its_journal uuid, its_conninfo text) RETURNS void LANGUAGE plpgsql AS $$
@@ -426,7 +442,7 @@ COMMENT ON FUNCTION quorum.site_add IS 'makes the journal expect a site; a clone
 CREATE FUNCTION quorum.site_enroll(name text, journal text DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql SET pg_quorum.site_local_changes = on SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  original quorum_sites.site_state;
+  original quorum_sites.site_identity;
   number integer;
 BEGIN
   PERFORM quorum_sites.site_switch(false);
@@ -462,7 +478,7 @@ COMMENT ON FUNCTION quorum.site_list IS 'the sites as the journal knows them: ex
 
 CREATE FUNCTION quorum.site_remove(name text) RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  self CONSTANT quorum_sites.site_state := quorum_sites.site_self();
+  self CONSTANT quorum_sites.site_identity := quorum_sites.site_self();
 BEGIN
   IF name = self.name THEN
     PERFORM quorum_sites.site_fail('a site cannot remove itself: call quorum.site_disable()');
@@ -474,7 +490,7 @@ COMMENT ON FUNCTION quorum.site_remove IS 'removes another site from the journal
 CREATE FUNCTION quorum.site_disable(force boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql STRICT SET pg_quorum.site_local_changes = on SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  former quorum_sites.site_state;
+  former quorum_sites.site_identity;
 BEGIN
   PERFORM quorum_sites.site_switch(NOT force);
   DELETE FROM quorum_sites.site_state RETURNING * INTO former;
@@ -528,7 +544,7 @@ $$;
 CREATE FUNCTION quorum.site_verify(timeout interval DEFAULT '10 minutes', OUT name text, OUT state text, OUT differences text[])
 RETURNS SETOF record LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  self CONSTANT quorum_sites.site_state := quorum_sites.site_self();
+  self CONSTANT quorum_sites.site_identity := quorum_sites.site_self();
   deadline CONSTANT timestamptz := clock_timestamp() + timeout;
   at CONSTANT pg_lsn := quorum_sites.site_request_checksums();
   sites jsonb;

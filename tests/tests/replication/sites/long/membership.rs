@@ -4,7 +4,7 @@ use pg_quorum_tests::{sql, wait_for};
 use postgres::{Client, NoTls};
 
 use crate::sites::bank::{self, Bank};
-use crate::sites::rig::{Rig, STOPPED, TIMEOUT, assert_fails};
+use crate::sites::rig::{Rig, STOPPED, TIMEOUT, assert_fails, conninfo};
 
 const SCHEMA: &str = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)";
 const STATES: &str = "SELECT string_agg(state, ' ') FROM quorum.site_list()";
@@ -15,7 +15,7 @@ fn a_site_is_enabled_added_and_removed_under_load() {
     rig.sites[0].execute(bank::SCHEMA);
     let mut bank = Bank::start(&rig.sites);
     bank.wait_for_progress();
-    rig.enable(&crate::sites::rig::conninfo(&[rig.journal.server.port]));
+    rig.enable(&conninfo(&[rig.journal.server.port]));
     for _ in 0..2 {
         bank.wait_for_progress();
         bank.open_at(&rig.add_site(None));
@@ -127,4 +127,20 @@ fn a_site_admits_nobody_without_its_setting() {
         .err()
         .expect("no client is admitted");
     assert!(sql::message(&refusal).contains("pg_quorum.site_database does not name it"));
+}
+
+#[test]
+fn a_publication_of_all_tables_neither_meets_nor_stops_the_tables_of_sites() {
+    let mut rig = Rig::plain("sites-publication");
+    let site = rig.sites[0].clone();
+    site.execute("CREATE TABLE t (id int PRIMARY KEY); CREATE PUBLICATION everything FOR ALL TABLES");
+    assert_eq!(
+        site.value("SELECT string_agg(tablename, ' ') FROM pg_publication_tables"),
+        "t"
+    );
+    assert_fails(&mut site.connect(), "SELECT quorum.site_list()", STOPPED);
+    rig.enable(&conninfo(&[rig.journal.server.port]));
+    rig.add_site(None).execute("INSERT INTO t VALUES (1)");
+    site.execute("SELECT quorum.site_disable()");
+    assert_eq!(site.value("SELECT count(*) FROM t"), "1");
 }
