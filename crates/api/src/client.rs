@@ -131,7 +131,7 @@ impl Client {
             .await
     }
 
-    /// Passes on another client's request, with that client's token, and returns any answer.
+    /// Passes on another client's request, with that client's token, and returns any answer, or `None` if there is no connection.
     #[doc(hidden)]
     pub async fn forward(
         &self,
@@ -139,12 +139,15 @@ impl Client {
         path: &str,
         headers: HeaderMap,
         body: Vec<u8>,
-    ) -> Result<(StatusCode, HeaderMap, Vec<u8>), ClientError> {
+    ) -> Result<Option<(StatusCode, HeaderMap, Vec<u8>)>, ClientError> {
         let exchange = async {
             let request = self.http.request(method, format!("{}{path}", self.url));
-            let response = request.headers(headers).body(body).send().await?;
+            let response = match request.headers(headers).body(body).send().await {
+                Err(error) if error.is_connect() => return Ok(None),
+                response => response?,
+            };
             let (status, headers) = (response.status(), response.headers().clone());
-            Ok((status, headers, response.bytes().await?.to_vec()))
+            Ok(Some((status, headers, response.bytes().await?.to_vec())))
         };
         exchange
             .await

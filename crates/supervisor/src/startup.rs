@@ -48,6 +48,7 @@ pub async fn run(flags: Flags) -> Result<()> {
         supervisors: flags.supervisors.clone(),
         authority: flags.supervisors_ca.clone(),
         compute_host: flags.compute_host.clone(),
+        gateways: flags.gateway.hosts().split(',').map(str::to_owned).collect(),
     });
     peers.iter().try_for_each(peers::Options::check)?;
     let (parts, processes) = assemble(flags)?;
@@ -111,7 +112,7 @@ async fn stand_by_and_lead(
 ) -> Result<()> {
     // After an upgrade of the package, the path would name the deleted file.
     let program = std::env::current_exe()?;
-    group.poll().await;
+    group.join().await?;
     tokio::spawn(Arc::clone(group).keep_polling());
     tracing::info!("standing by for the region {}", group.own_region());
     let (keys, volumes) = (Arc::clone(&parts.keys), parts.volumes.clone());

@@ -99,9 +99,10 @@ pub fn print_hints(directory: &Path, second: &Supervisor) {
     eprintln!(
         "\nIts writer runs in az1, and a replica in az2. To lose az1, see the result, and bring it back, run\n\n  \
          cargo xtask down --dir {dir} --region az1\n  \
-         {quorumctl} database show shop --supervisor {url}\n  \
+         {quorumctl} database show shop --supervisor {url} --admin-token {token}\n  \
          cargo xtask up --dir {dir}",
         quorumctl = quoted(&second.binaries.quorumctl().display().to_string()),
         url = second.url(),
+        token = quoted(&second.admin_token_file().display().to_string()),
     );
 }

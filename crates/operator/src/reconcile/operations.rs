@@ -165,7 +165,11 @@ impl Reconciler {
     ) -> Result<Option<Problem>, Problem> {
         let (record, mut wanted) = (self.require_record(name)?, spec.lifecycle_change()?);
         let is_protected = self.service.is_protected(&record);
-        let expires_at_ms = self.service.lifecycle(name, record.volume).expires_at_ms;
+        let present = self.service.lifecycle(name, record.volume);
+        let expires_at_ms = present.expires_at_ms;
+        // Asking for the same regions again would undo a failover.
+        let regions = present.placement.map(|it| it.regions);
+        wanted.regions.take_if(|it| Some(&*it) == regions.as_ref());
         let decision = expiry::decide(
             spec.expires_after.as_ref().map_or(Ok(0), Period::milliseconds)?,
             expires_at_ms

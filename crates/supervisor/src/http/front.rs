@@ -34,7 +34,7 @@ const LEADER_POLL: Duration = Duration::from_millis(50);
 /// For a part of a dump or a file of tokens in JSON.
 const MAX_CALL_BYTES: usize = 16 << 20;
 const NO_LEADER: &str = "no supervisor leads, as far as this one knows. It needs more than half of the storage nodes, or the \
-    leader's supervisor. Try that of another region";
+    leader's supervisor. Try that of another region, or see this one's log";
 
 pub(crate) struct Front {
     group: Arc<Group>,
@@ -109,11 +109,15 @@ impl Front {
         Ok(())
     }
 
-    async fn forward(&self, request: Request, admission: &Admission) -> Result<Response, Failure> {
-        let leader = self
-            .group
-            .leader()
-            .ok_or_else(|| Problem::unavailable(NO_LEADER))?;
+    /// Returns `None` if the leader has not received the request, which can then be used again.
+    async fn forward(
+        &self,
+        request: &mut Request,
+        admission: &Admission,
+    ) -> Result<Option<Response>, Failure> {
+        let Some(leader) = self.group.leader() else {
+            return Ok(None);
+        };
         let (method, mut headers) = (request.method().clone(), HeaderMap::new());
         let path = request
             .uri()
@@ -134,17 +138,24 @@ impl Front {
             HeaderValue::try_from(origin).map_err(Problem::unavailable)?,
         );
         let body = match admission.is_granted() {
-            true => read_body(request).await?.into(),
+            true => {
+                let (parts, body) = std::mem::take(request).into_parts();
+                let body = read_body(Request::from_parts(parts.clone(), body)).await?;
+                *request = Request::from_parts(parts, body.clone().into());
+                body.into()
+            }
             false => Vec::new(),
         };
         let answer = leader
             .unless_lost(leader.client.forward(method, &path, headers, body))
             .await?;
-        let (status, mut headers, body) = answer.map_err(Problem::unavailable)?;
+        let Some((status, mut headers, body)) = answer.map_err(Problem::unavailable)? else {
+            return Ok(None);
+        };
         for name in [CONTENT_LENGTH, TRANSFER_ENCODING] {
             headers.remove(name);
         }
-        Ok((status, headers, body).into_response())
+        Ok(Some((status, headers, body).into_response()))
     }
 }
 
@@ -193,8 +204,8 @@ async fn pass_on(
         if began.elapsed() >= LEADER_TIMEOUT || (is_standby && origin.is_some()) {
             return refuse(Problem::unavailable(NO_LEADER));
         }
-        if is_standby && front.group.leader().is_some() {
-            return front.forward(request, &admission).await.into_response();
+        if is_standby && let Some(outcome) = front.forward(&mut request, &admission).await.transpose() {
+            return outcome.into_response();
         }
         tokio::time::sleep(LEADER_POLL).await;
     }

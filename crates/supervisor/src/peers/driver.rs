@@ -19,9 +19,10 @@ use super::messages::{Call, State};
 use super::peer::Peer;
 use crate::decide::Slot;
 use crate::driver::{Driver, Region};
-use crate::service::problem;
+use crate::service::{SUPERVISORS_CHECK as CHECK, problem};
 
-const CHECK: &str = "supervisors";
+const SILENT_REMEDY: &str =
+    "start it, or check the network, --supervisors, --own-region and --supervisors-ca";
 /// How many regions a database has computes in, unless it names its own.
 const DEFAULT_REGIONS: u32 = 2;
 /// The length of `2000-01-01 00:00:00.000`.
@@ -84,6 +85,17 @@ impl AllRegions {
                 "install the same ones in every region, and restart the supervisors",
             ));
         }
+        if state.gateways != self.0.gateways {
+            let message = format!("{region} has other hosts in --gateway than {}", self.0.own_region);
+            findings.push(problem(
+                CHECK,
+                &message,
+                "give every supervisor the list of all gateways",
+            ));
+        }
+        if let Some(message) = state.silent.get(&self.0.own_region) {
+            findings.push(problem(CHECK, &format!("{region} {message}"), SILENT_REMEDY));
+        }
         findings
     }
 }
@@ -99,6 +111,7 @@ impl Driver for AllRegions {
         for peer in self.0.peers() {
             let theirs = peer.with_state(|state| state.warnings.clone());
             warnings.extend(theirs.unwrap_or_else(|problem| vec![problem.message]));
+            warnings.extend(self.0.other_order(peer));
         }
         warnings
     }
@@ -106,10 +119,15 @@ impl Driver for AllRegions {
     fn findings(&self) -> Vec<Finding> {
         let mut findings = self.0.local.findings();
         for peer in self.0.peers() {
-            findings.extend(peer.with_state(|state| self.findings_of(peer, state)).unwrap_or_else(|silent| {
-                let remedy = "start it, or check the network and --supervisors; until then, no compute starts or stops there";
-                vec![problem(CHECK, &silent.message, remedy)]
-            }));
+            findings.extend(
+                peer.with_state(|state| self.findings_of(peer, state))
+                    .unwrap_or_else(|silent| {
+                        let remedy = format!("{SILENT_REMEDY}; until then, no compute starts or stops there");
+                        vec![problem(CHECK, &silent.message, &remedy)]
+                    }),
+            );
+            let remedy = "give every supervisor the same --supervisors";
+            findings.extend(self.0.other_order(peer).map(|it| problem(CHECK, &it, remedy)));
         }
         if findings.iter().all(|finding| finding.check != CHECK) {
             findings.push(Finding {

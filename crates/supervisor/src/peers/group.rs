@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use api::{Problem, REGION_SLOTS};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -36,6 +36,8 @@ pub struct Options {
     /// Verifies their certificates, in place of the system's authorities.
     pub authority: Option<PathBuf>,
     pub compute_host: String,
+    /// The hosts in `--gateway`.
+    pub gateways: BTreeSet<String>,
 }
 
 impl Options {
@@ -79,6 +81,7 @@ pub struct Group {
     members: Vec<Option<Peer>>,
     pub(super) own_region: String,
     compute_host: String,
+    pub(super) gateways: BTreeSet<String>,
     pub(super) local: Processes,
     pub(super) tokens: SharedTokens,
     /// Supervisors show it to each other.
@@ -109,6 +112,7 @@ impl Group {
             members,
             own_region: options.own_region,
             compute_host: options.compute_host,
+            gateways: options.gateways,
             local,
             tokens: SharedTokens::beside(&keys.admin_token_file()),
             secret,
@@ -120,8 +124,37 @@ impl Group {
     }
 
     /// Asks each of the others for its state.
-    pub async fn poll(&self) {
+    ///
+    /// # Errors
+    /// The leader gives the regions other numbers.
+    pub async fn join(&self) -> Result<()> {
         join_all(self.peers().map(|peer| self.poll_one(peer))).await;
+        match self.leader().and_then(|leader| self.other_order(leader)) {
+            Some(problem) => bail!("invalid --supervisors: {problem}"),
+            None => Ok(()),
+        }
+    }
+
+    /// Describes the difference, if another supervisor gives the regions other numbers. One may lack a region that is being added.
+    pub(super) fn other_order(&self, peer: &Peer) -> Option<String> {
+        let (own, theirs) = (
+            self.regions(),
+            peer.with_state(|state| state.regions.clone()).ok()?,
+        );
+        own.iter().zip(&theirs).any(|(one, other)| one != other).then(|| {
+            format!(
+                "the supervisor of {} lists the regions as {}, but that of {} as {}",
+                peer.region,
+                theirs.join(", "),
+                self.own_region,
+                own.join(", ")
+            )
+        })
+    }
+
+    fn regions(&self) -> Vec<String> {
+        let name = |(_, peer): (u32, Option<&Peer>)| peer.map_or(&self.own_region, |it| &it.region).clone();
+        self.members().map(name).collect()
     }
 
     /// Runs forever.
@@ -172,10 +205,8 @@ impl Group {
     }
 
     pub fn number_of(&self, region: &str) -> Option<u32> {
-        let is_it = |peer: &Option<&Peer>| peer.map_or(&self.own_region, |peer| &peer.region) == region;
-        self.members()
-            .find(|(_, peer)| is_it(peer))
-            .map(|(number, _)| number)
+        let found = (1..).zip(self.regions()).find(|(_, name)| name == region);
+        found.map(|(number, _)| number)
     }
 
     pub fn is_leader(&self) -> bool {
@@ -233,9 +264,13 @@ impl Group {
     }
 
     fn state(&self) -> State {
+        let silent = |peer: &Peer| Some((peer.region.clone(), peer.with_state(|_| ()).err()?.message));
         State {
             region: self.own_region.clone(),
             compute_host: self.compute_host.clone(),
+            regions: self.regions(),
+            gateways: self.gateways.clone(),
+            silent: self.peers().filter_map(silent).collect(),
             is_leader: self.is_leader(),
             running: self.local.running_volumes(),
             awake: self.service.get().map(Service::awake_volumes),
@@ -265,6 +300,7 @@ mod tests {
             ),
             authority: None,
             compute_host: compute_host.to_owned(),
+            gateways: BTreeSet::new(),
         };
         options.check().err().map(|it| it.to_string()).unwrap_or_default()
     }

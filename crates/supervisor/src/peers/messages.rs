@@ -1,6 +1,6 @@
 //! The calls between supervisors. Slots are those of the called supervisor's own driver.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use agent::jobs::messages::JobRequest;
 use agent::messages::{Alteration, Order, Setup, StartAs};
@@ -39,6 +39,12 @@ pub enum Call {
 pub struct State {
     pub region: String,
     pub compute_host: String,
+    /// The names in its `--supervisors`.
+    pub regions: Vec<String>,
+    /// The hosts in its `--gateway`.
+    pub gateways: BTreeSet<String>,
+    /// Why it cannot use the supervisors of some regions.
+    pub silent: BTreeMap<String, String>,
     pub is_leader: bool,
     /// The volumes that have computes there.
     pub running: BTreeSet<VolumeId>,

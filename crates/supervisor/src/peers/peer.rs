@@ -60,7 +60,10 @@ impl Peer {
             Ok(Ok(state)) if state.region == self.region => Ok(state),
             Ok(Ok(state)) => Err(format!("its address leads to that of {}", state.region)),
             Ok(Err(ClientError::Refused(problem))) if problem.kind == ProblemKind::Unauthorized => {
-                Err("it has other keys, or runs without --supervisors".to_owned())
+                Err("it has other keys, which must be copied from the first region, or runs without --supervisors".to_owned())
+            }
+            Ok(Err(error)) if error.to_string().contains("UnknownIssuer") => {
+                Err("its certificate is of an unknown authority: set --supervisors-ca".to_owned())
             }
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("it does not answer".to_owned()),

@@ -153,6 +153,7 @@ impl Service {
         warnings.extend(self.outdated_gateways(&record));
         if record.policy.is_managed {
             warnings.extend(self.parts.driver.warnings());
+            warnings.extend(self.unknown_regions(record.volume));
         }
         if status.is_awake
             && let Err(error) = self

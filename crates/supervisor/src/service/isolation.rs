@@ -10,6 +10,7 @@ use crate::lifecycle::Lifecycle;
 
 pub(crate) const ISOLATION_CHECK: &str = "isolation";
 pub(crate) const DISK_CHECK: &str = "compute_disk";
+pub(crate) const SUPERVISORS_CHECK: &str = "supervisors";
 const ENCRYPTION_CHECK: &str = "encryption";
 
 pub(crate) fn problem(check: &str, message: &str, remedy: &str) -> Finding {
@@ -56,6 +57,16 @@ impl Service {
             ..
         } = &*self.parts;
         let mut findings = driver.findings();
+        for region in driver.regions() {
+            if region.is_up == Some(true) && !volumes.has_answering_node(&region.name) {
+                findings.retain(|it| it.check != SUPERVISORS_CHECK || it.status != FindingStatus::Ok);
+                findings.push(problem(
+                    SUPERVISORS_CHECK,
+                    &format!("no storage node that answers has the az {}", region.name),
+                    "start the nodes of that region, or correct its name in --supervisors and --own-region",
+                ));
+            }
+        }
         if !keys.has_authority() {
             findings.push(problem(
                 ISOLATION_CHECK,

@@ -102,6 +102,8 @@ impl Service {
                     "database {name} cannot both be protected and expire: add --expires never or --protected=false"
                 )));
             }
+            // A repetition completes a move that was interrupted.
+            let moves_writer = change.regions.is_some();
             let regions = change.regions.unwrap_or_else(|| present.regions.clone());
             let is_moved = regions != present.regions;
             let apply = |_: &mut Record, lifecycle: &mut Lifecycle| {
@@ -123,7 +125,7 @@ impl Service {
             }
             // After this round, the computes have the new restrictions.
             database.wait(OPERATION_TIMEOUT, |_| Some(())).await;
-            if is_moved {
+            if moves_writer {
                 service.move_writer(&database).await?;
             }
             service.show(&name).await

@@ -43,7 +43,7 @@ mod upgrade;
 pub use bindings::{StorageSummary, Summary};
 pub use change::require_running;
 pub use endpoint::Endpoint;
-pub(crate) use isolation::{DISK_CHECK, ISOLATION_CHECK, problem};
+pub(crate) use isolation::{DISK_CHECK, ISOLATION_CHECK, SUPERVISORS_CHECK, problem};
 pub(crate) use meter::now_ms;
 pub use registry::{Parts, Service};
 pub use turns::Turns;

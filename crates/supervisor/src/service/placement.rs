@@ -147,6 +147,17 @@ impl Service {
         })
     }
 
+    /// Returns a warning for each of a database's regions that the driver does not have.
+    pub(super) fn unknown_regions(&self, volume: VolumeId) -> Vec<String> {
+        let (all, mut names) = (
+            self.parts.driver.regions(),
+            self.parts.volumes.lifecycle(volume).regions,
+        );
+        names.retain(|name| all.iter().all(|region| region.name != *name));
+        let warning = |name| format!("its region {name} runs no computes: set its regions again");
+        names.into_iter().map(warning).collect()
+    }
+
     pub(super) fn check_regions(&self, names: &[String]) -> Result<(), Problem> {
         let available = Vec::from_iter(self.parts.driver.regions().into_iter().map(|it| it.name));
         for (index, name) in names.iter().enumerate() {
@@ -194,9 +205,8 @@ impl Service {
         moved.await.ok_or_else(|| {
             let reason = database.status.borrow().replica_problem.clone();
             Problem::unavailable(format!(
-                "the regions are saved, but the writer has not moved: {}. `quorumctl database restart {}` tries again",
-                reason.as_deref().unwrap_or("no replica has taken over there"),
-                record.name
+                "the regions are saved, but the writer has not moved: {}. Repeat the request to try again",
+                reason.as_deref().unwrap_or("no replica has taken over there")
             ))
         })
     }

@@ -1,7 +1,7 @@
 use api::{Access, ComputeState, State};
-use deployment::Signal;
+use deployment::{Signal, Supervisor};
 use pg_quorum_tests::service::{TIMEOUT, run_database};
-use pg_quorum_tests::three_regions::{ThreeRegions, writer_region};
+use pg_quorum_tests::three_regions::{NAMES, ThreeRegions, writer_region};
 use pg_quorum_tests::{sql, wait_for};
 
 use super::{Accident, Bank, DELAY, NAME, wait_for_diagnosis};
@@ -111,6 +111,11 @@ fn computes_follow_their_regions_and_read_what_is_near() {
     assert_eq!(regions.wait_for_computes(NAME, &[0, 1]), 1);
     regions.run(1, &["failover", NAME]);
     assert_eq!(regions.wait_for_computes(NAME, &[0, 1]), 0);
+    // This also completes a move that was interrupted.
+    let again = serde_json::from_value(regions.run(0, &["set", NAME, "--regions", "az2,az1"])).unwrap();
+    assert_eq!(writer_region(&again), Some(1));
+    regions.run(1, &["failover", NAME]);
+    assert_eq!(regions.wait_for_computes(NAME, &[0, 1]), 0);
     let logs = regions.run(1, &["logs", NAME, "--lines", "1000"]).to_string();
     assert!(logs.contains("shop-10") && logs.contains("shop-20"), "{logs}");
     let moved = serde_json::from_value(regions.run(0, &["set", NAME, "--regions", "az2"])).unwrap();
@@ -162,9 +167,12 @@ fn a_writer_outlives_its_supervisor_and_revoked_tokens_stay_revoked() {
     let before = writer(0);
     let mut session = sql::connect(&regions.through(1, &bank.access.uri));
     regions.supervisors[0].process().stop(Signal::KILL);
+    regions.run(1, &["list"]);
     // The nodes still list the writer, so the new leader starts no other.
     assert_eq!(writer(1), before);
     assert_eq!(admitted(1), [true, true]);
+    let refusal = regions.try_database::<()>(1, &["set", NAME, "work_mem=9MB"]);
+    assert!(refusal.unwrap_err().contains("supervisor of az1"));
     regions.run(1, &["token", "revoke", "revoked"]);
     regions.start_supervisor(0);
     wait_for_diagnosis(regions, 0, "all supervisors answer, and that of az2 leads");
@@ -173,6 +181,7 @@ fn a_writer_outlives_its_supervisor_and_revoked_tokens_stay_revoked() {
     regions.start_supervisor(1);
     assert_eq!(writer(0), before);
     assert_eq!(sql::value(&mut session, "SELECT pg_is_in_recovery()"), "f");
+    assert_eq!(sql::value(&mut session, "SHOW work_mem"), "8MB");
     bank.close();
 }
 
@@ -213,4 +222,49 @@ fn a_region_that_has_missed_a_restore_commits_nothing_to_the_former_volume() {
     });
     regions.run(0, &["restore", NAME, "--from", former.as_str().unwrap(), "--yes"]);
     assert_eq!(value(&regions, 1, &access.uri, "SELECT count(*) FROM t"), "20000");
+}
+
+#[test]
+fn supervisors_whose_flags_do_not_agree_are_reported() {
+    let regions = ThreeRegions::start("other-flags", 2, DELAY);
+    regions.create(0, NAME, &["--regions", "az2,az1"]);
+    let [first, second, _] = &regions.supervisors;
+    let all = &regions.supervisors[..2];
+    let restart = |supervisor: &Supervisor, flags: &[String]| {
+        supervisor.process().stop(Signal::TERM);
+        supervisor.start(flags)
+    };
+
+    let mut flags = Supervisor::region_flags(&NAMES, all, 1);
+    flags[2] = "--gateway=elsewhere.example:1".to_owned();
+    restart(second, &flags).unwrap();
+    wait_for_diagnosis(&regions, 0, "az2 has other hosts in --gateway");
+
+    flags[0] = format!("--supervisors=az1=http://127.0.0.1:1,az2={}", second.url());
+    restart(second, &flags).unwrap();
+    wait_for_diagnosis(&regions, 0, "az2 cannot use the supervisor of az1");
+
+    flags[0] = format!("--supervisors=az2={},az1={}", second.url(), first.url());
+    // It may listen for a moment before it ends.
+    drop(restart(second, &flags));
+    wait_for("a refusal of the other order", TIMEOUT, || {
+        let log = std::fs::read_to_string(second.process().log()).unwrap();
+        log.contains("lists the regions as az1, az2, but that of az2 as az2, az1")
+            && second.process().running_pid().is_none()
+    });
+
+    for (own, supervisor) in all.iter().enumerate() {
+        restart(
+            supervisor,
+            &Supervisor::region_flags(&["az1", "mistyped"], all, own),
+        )
+        .unwrap();
+    }
+    wait_for_diagnosis(&regions, 0, "no storage node that answers has the az mistyped");
+    regions.wait_until(0, NAME, "a warning", |it| {
+        it.database
+            .warnings
+            .iter()
+            .any(|it| it.contains("its region az2 runs no computes"))
+    });
 }
