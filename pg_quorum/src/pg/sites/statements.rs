@@ -81,10 +81,7 @@ pub unsafe fn classify(node: *mut Node) -> Kind {
             T_NotifyStmt => Kind::Notify,
             T_IndexStmt => unless((*node.cast::<pg_sys::IndexStmt>()).concurrent, " CONCURRENTLY"),
             T_DropStmt if (*node.cast::<pg_sys::DropStmt>()).concurrent => unless(true, " CONCURRENTLY"),
-            T_AlterTableStmt => unless(
-                commands(node).any(|command| detaches_concurrently(command)),
-                " DETACH CONCURRENTLY",
-            ),
+            T_AlterTableStmt => unless(commands(node).any(detaches_concurrently), " DETACH CONCURRENTLY"),
             T_AlterSeqStmt => {
                 let is_striped = |(name, option): &(String, *mut pg_sys::DefElem)| match name.as_str() {
                     "owned_by" | "cache" | "restart" => false,

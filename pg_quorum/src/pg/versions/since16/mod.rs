@@ -6,10 +6,10 @@ mod structs;
 use std::ffi::{CStr, c_int};
 
 pub use config_files::{TokenizedAuthLine, parameters, with_auth_lines};
+use pgrx::pg_sys::{self, ForkNumber, SMgrRelation};
 pub use pgrx::pg_sys::{
     DropRelationBuffers as drop_buffers, ResolveRecoveryConflictWithSnapshot as resolve_conflict,
 };
-use pgrx::pg_sys::{self, ForkNumber, SMgrRelation};
 pub use structs::*;
 
 unsafe extern "C-unwind" {
