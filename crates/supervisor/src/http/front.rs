@@ -109,7 +109,7 @@ impl Front {
         Ok(())
     }
 
-    /// Returns `None` if the leader has not received the request, which can then be used again.
+    /// Returns `None` if the request is to be tried again, because the leader has not received it or it only reads.
     async fn forward(
         &self,
         request: &mut Request,
@@ -148,9 +148,11 @@ impl Front {
         };
         let answer = leader
             .unless_lost(leader.client.forward(method, &path, headers, body))
-            .await?;
-        let Some((status, mut headers, body)) = answer.map_err(Problem::unavailable)? else {
-            return Ok(None);
+            .await;
+        let (status, mut headers, body) = match answer.and_then(|it| it.map_err(Problem::unavailable)) {
+            Ok(Some(answer)) => answer,
+            Err(problem) if request.method() != Method::GET => return Err(problem.into()),
+            _ => return Ok(None),
         };
         for name in [CONTENT_LENGTH, TRANSFER_ENCODING] {
             headers.remove(name);

@@ -53,6 +53,8 @@ thread_local! {
     static SAVEPOINTS: RefCell<Vec<(SubTransactionId, Mark)>> = const { RefCell::new(Vec::new()) };
     /// A committed change of the schema, until its invalidations have been sent.
     static UNPUBLISHED: Cell<Option<Position>> = const { Cell::new(None) };
+    /// Likewise for a change of the mode, which may have created the site's tables.
+    static HAS_SWITCHED: Cell<bool> = const { Cell::new(false) };
 }
 
 fn update(change: impl FnOnce(&mut Transaction)) {
@@ -221,12 +223,7 @@ fn end(has_committed: bool) {
     if has_committed && transaction.is_sealed && site().mode() == Mode::Copy && site().is_own_database() {
         site().set_mode(Mode::Plain);
     }
-    if transaction.switches_mode {
-        site().set_mode(Mode::Unknown);
-        site().generation.fetch_add(1, SeqCst);
-        site().is_switching.store(false, SeqCst);
-        site().applier.wake();
-    }
+    HAS_SWITCHED.set(transaction.switches_mode);
     match transaction.records.filter(|_| has_committed) {
         Some((position, true)) => UNPUBLISHED.set(Some(position)),
         // The rows are still locked, so the next writer of one of them has this position in its base.
@@ -273,9 +270,16 @@ unsafe extern "C-unwind" fn at_release(
     _is_top_level: bool,
     _argument: *mut c_void,
 ) {
-    if phase == ResourceReleasePhase::RESOURCE_RELEASE_LOCKS
-        && let Some(position) = UNPUBLISHED.take()
-    {
+    if phase != ResourceReleasePhase::RESOURCE_RELEASE_LOCKS {
+        return;
+    }
+    if HAS_SWITCHED.take() {
+        site().set_mode(Mode::Unknown);
+        site().generation.fetch_add(1, SeqCst);
+        site().is_switching.store(false, SeqCst);
+        site().applier.wake();
+    }
+    if let Some(position) = UNPUBLISHED.take() {
         site().generation.fetch_add(1, SeqCst);
         publish(position);
         snapshots::end_transaction();
