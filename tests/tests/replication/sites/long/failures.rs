@@ -1,6 +1,7 @@
 //! Commits whose session, site, connection or journal fails.
 
 use std::net::TcpListener;
+use std::process::Command;
 use std::thread;
 
 use deployment::{Settings, ShutdownMode};
@@ -8,7 +9,9 @@ use pg_quorum_tests::ports::free_ports;
 use pg_quorum_tests::region_link::Link;
 use pg_quorum_tests::{sql, wait_for};
 
-use crate::sites::rig::{CONFLICT, Database, Rig, STOPPED, TIMEOUT, UNKNOWN, assert_fails, conninfo};
+use crate::sites::rig::{
+    CONFLICT, Database, Rig, STOPPED, TIMEOUT, UNKNOWN, assert_fails, code_of, conninfo,
+};
 
 const SCHEMA: &str = "CREATE TABLE t (id serial PRIMARY KEY, n int)";
 const INSERT: &str = "INSERT INTO t (n) VALUES (1)";
@@ -18,6 +21,12 @@ fn wait_for_rows(site: &Database, count: &str) {
     wait_for("the journal has accepted the row", TIMEOUT, || {
         site.value(COUNT) == count
     });
+}
+
+/// This client drops a FATAL message that arrives together with the connection's end.
+fn assert_unknown(client: &mut postgres::Client, statement: &str) {
+    let error = client.batch_execute(statement).expect_err(statement);
+    assert!(error.is_closed() || code_of(&error) == UNKNOWN, "{error:?}");
 }
 
 /// Without the wait for the site's own log, the sequence's record would die with the site, and the row would not.
@@ -46,7 +55,11 @@ fn an_accepted_commit_is_never_reported_as_failed() {
     let (site, other) = (&rig.sites[1], &rig.sites[0]);
     // PostgreSQL raises this error after the callbacks of the commit.
     let late_error = "CREATE TEMP TABLE a (id int PRIMARY KEY) ON COMMIT DELETE ROWS; CREATE TEMP TABLE b (id int REFERENCES a)";
-    assert_fails(&mut site.connect(), &format!("{late_error}; {INSERT}"), UNKNOWN);
+    let mut psql = Command::new(site.server.binaries.postgres("psql"));
+    psql.args(["-X", "-v", "VERBOSITY=sqlstate", "-d", &site.server.uri()]);
+    let output = psql.args(["-c", &format!("{late_error}; {INSERT}")]).output();
+    let errors = String::from_utf8(output.expect("run psql").stderr).expect("UTF-8");
+    assert!(errors.contains(&format!("FATAL:  {UNKNOWN}")), "{errors}");
     assert_eq!(site.value(COUNT), "1");
 
     for (signal, rows) in [("pg_cancel_backend", "2"), ("pg_terminate_backend", "3")] {
@@ -55,7 +68,7 @@ fn an_accepted_commit_is_never_reported_as_failed() {
         thread::scope(|scope| {
             let commit = scope.spawn(|| match signal {
                 "pg_cancel_backend" => sql::execute(&mut client, INSERT),
-                _ => drop(assert_fails(&mut client, INSERT, UNKNOWN)),
+                _ => assert_unknown(&mut client, INSERT),
             });
             wait_for_rows(other, rows);
             sql::execute(&mut administrator, &format!("SELECT {signal}({pid})"));
@@ -73,7 +86,7 @@ fn an_accepted_commit_is_never_reported_as_failed() {
     sql::execute(&mut client, &format!("BEGIN; LOCK t; {INSERT}"));
     other.execute(INSERT);
     thread::scope(|scope| {
-        scope.spawn(|| assert_fails(&mut client, "COMMIT", UNKNOWN));
+        scope.spawn(|| assert_unknown(&mut client, "COMMIT"));
         wait_for_rows(other, "5");
         drop(paused);
     });
