@@ -67,9 +67,11 @@ unsafe extern "C-unwind" fn admit(socket: c_int) {
         Mode::Plain | Mode::Copy => true,
         Mode::Site => site().has_caught_up.load(SeqCst),
     };
+    // After a switch, the flag is that of the former mode until the applier has read the new one.
+    let is_stopped = || site().mode() == Mode::Site && site().is_stopped.load(SeqCst);
     let deadline = state::deadline();
     while !is_ready() && !listeners::is_unix_socket(socket) {
-        if Instant::now() >= deadline || site().is_stopped.load(SeqCst) {
+        if Instant::now() >= deadline || is_stopped() {
             let message = format!(
                 "this site has not caught up with its journal: {}",
                 site().trouble().reason()

@@ -60,9 +60,16 @@ impl Database {
 
     /// Stops the applier while it has nothing to do, until the result is dropped.
     pub fn pause_applier(&self) -> Paused {
-        let mut client = self.connect();
+        Paused::applier(&mut self.connect())
+    }
+}
+
+pub struct Paused(u32);
+
+impl Paused {
+    pub fn applier(client: &mut Client) -> Paused {
         let pid = sql::value(
-            &mut client,
+            client,
             "SELECT pid FROM pg_stat_activity WHERE backend_type = 'pg_quorum applier'",
         );
         let (pid, is_asleep) = (pid.parse().expect("a process ID"), |pid| {
@@ -73,8 +80,6 @@ impl Database {
         Paused(pid)
     }
 }
-
-pub struct Paused(u32);
 
 impl Drop for Paused {
     fn drop(&mut self) {

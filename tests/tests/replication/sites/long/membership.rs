@@ -1,10 +1,13 @@
 //! Sites that join, leave, fall behind or differ, and copies that are no sites.
 
+use std::thread;
+use std::time::Duration;
+
 use pg_quorum_tests::bank::{self, Bank};
 use pg_quorum_tests::{sql, wait_for};
 use postgres::{Client, NoTls};
 
-use crate::sites::rig::{Rig, STOPPED, TIMEOUT, assert_fails, conninfo};
+use crate::sites::rig::{Paused, Rig, STOPPED, TIMEOUT, assert_fails, conninfo};
 
 const SCHEMA: &str = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)";
 const STATES: &str = "SELECT string_agg(state, ' ') FROM quorum.site_list()";
@@ -92,10 +95,14 @@ fn a_site_beyond_the_limit_is_removed_and_says_so() {
         .err()
         .expect("no client is admitted");
     assert!(sql::message(&refusal).contains("has been removed"));
-    sql::execute(
-        &mut rig.administrator(sleeper),
-        "SELECT quorum.site_disable(force => true)",
-    );
+    // A client that comes before the applier has noticed the switch waits for it.
+    let mut administrator = rig.administrator(sleeper);
+    let paused = Paused::applier(&mut administrator);
+    sql::execute(&mut administrator, "SELECT quorum.site_disable(force => true)");
+    thread::spawn(move || {
+        thread::sleep(Duration::from_secs(1));
+        drop(paused);
+    });
     assert_eq!(sleeper.value("UPDATE t SET n = n - 1 RETURNING n"), "-1");
 }
 
