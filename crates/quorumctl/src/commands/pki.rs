@@ -249,7 +249,7 @@ fn make_token(invocation: &Invocation<'_>, options: &TokenOptions) -> Result<boo
         token: dir.join(format!("{name}.token")),
         volume: claims.volume.to_string(),
         role: role.to_string(),
-        expires: claims.expires.to_string(),
+        expires: claims.expires.truncate_to_second().to_string(),
     };
     if invocation.json {
         print_json(&made)?;

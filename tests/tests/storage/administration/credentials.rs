@@ -36,6 +36,8 @@ fn a_renewed_token_keeps_its_volume_and_role() {
     assert_eq!(second["volume"], VOLUME);
     assert_eq!(second["role"], "reader");
     assert!(second["expires"].as_str() > first["expires"].as_str());
+    // A token expires at a whole second.
+    assert!(second["expires"].to_string().contains(".0 +"), "{second}");
     assert_ne!(
         json(&cluster, "pki token --dir pki --name b --replace")["volume"],
         VOLUME
