@@ -26,8 +26,9 @@ pub struct Regions {
 }
 
 impl Regions {
-    pub fn start(name: &str) -> Regions {
-        let options = with_both_versions(Options {
+    /// `adapt` completes the options of each region.
+    pub fn start(name: &str, adapt: fn(Options) -> Options) -> Regions {
+        let options = adapt(Options {
             archive: true,
             ..Options::default()
         });
@@ -44,7 +45,7 @@ impl Regions {
             authority: Some(east.cluster.layout.pki()),
             ..Options::default()
         };
-        let west = Service::start_with(&format!("{name}-west"), with_both_versions(options));
+        let west = Service::start_with(&format!("{name}-west"), adapt(options));
         east.options.supervisor_flags.push(region("west", &west));
         east.kill_supervisor();
         east.start_supervisor();

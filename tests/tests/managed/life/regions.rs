@@ -4,7 +4,7 @@ use api::{Access, ArchivedDatabase, Operation, RelayState};
 use pg_quorum_tests::service::{Service, TIMEOUT};
 use pg_quorum_tests::wait_for;
 
-use super::{Regions, operate};
+use super::{Regions, operate, with_both_versions};
 
 fn await_rows(service: &Service, uri: &str, rows: &str) {
     wait_for(rows, TIMEOUT, || {
@@ -16,7 +16,7 @@ fn await_rows(service: &Service, uri: &str, rows: &str) {
 
 #[test]
 fn a_rejoin_keeps_the_uri_and_the_commits_that_a_promotion_has_lost() {
-    let Regions { west, east } = &mut Regions::start("life-regions");
+    let Regions { west, east } = &mut Regions::start("life-regions", with_both_versions);
     let shop = east.create("shop", &["--allow=127.0.0.1"]);
     let now = "SELECT to_json(clock_timestamp()) #>> '{}'";
     let before_fork = east.psql(&shop.uri, now);

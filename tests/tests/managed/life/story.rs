@@ -9,7 +9,7 @@ use pg_quorum_tests::sql;
 use pg_quorum_tests::stock::Stock;
 use types::PgMajor;
 
-use super::{Regions, operate};
+use super::{Regions, operate, with_both_versions};
 
 fn under_load(ledger: &mut Ledger, uri: &str, work: impl FnOnce()) {
     let load = ledger.start_at(uri, 2);
@@ -21,7 +21,7 @@ fn under_load(ledger: &mut Ledger, uri: &str, work: impl FnOnce()) {
 }
 
 fn live(name: &str, kills: bool) {
-    let Regions { west, east } = &Regions::start(name);
+    let Regions { west, east } = &Regions::start(name, with_both_versions);
     let at = |step| kills.then_some(step);
     let old = Stock::start(east, "source", PgMajor::V15);
     let source = old.add_tenant("tenant", "REPLICATION");

@@ -14,7 +14,7 @@ use crate::managed_sites::{INCREMENT, Sites, sites};
 
 #[test]
 fn a_site_is_added_from_another_region_under_load_and_a_follower_takes_no_role() {
-    let Regions { west, east } = &mut Regions::start("sites-regions");
+    let Regions { west, east } = &mut Regions::start("sites-regions", std::convert::identity);
     let shop = east.create("shop", &[]).uri;
     east.psql(&shop, bank::SCHEMA);
     west.create("journal", &[]);
