@@ -4,10 +4,12 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
 use client::{ClientConfig, VolumeList, probe};
+use futures::{StreamExt, TryStreamExt, stream};
 use tls::Expiry;
 use token::TokenFile;
 use types::{VolumeId, VolumeName};
 
+use crate::survey::CONCURRENT_TOKENS;
 use crate::volume_tokens;
 
 /// The program that runs an operation.
@@ -39,13 +41,6 @@ pub struct Context<'a> {
     pub volume: Option<VolumeId>,
 }
 
-/// Keeps the first entry of each volume.
-fn without_repeats(mut volumes: VolumeList) -> VolumeList {
-    volumes.0.sort_by_key(|listed| listed.volume);
-    volumes.0.dedup_by_key(|listed| listed.volume);
-    volumes
-}
-
 impl Context<'_> {
     pub fn config(self) -> Result<ClientConfig> {
         self.caller.config(self.volume)
@@ -72,13 +67,12 @@ impl Context<'_> {
             return Ok(VolumeId(uuid));
         }
         let name = text.parse()?;
-        let config = self.config()?;
         let mut volumes = self.volumes().await?;
         if volumes.named(&name).0.is_empty() {
             // The volume may be on the slowest nodes.
-            let mut found = VolumeList::of(&probe(&config).await?);
-            found.0.append(&mut volumes.0);
-            volumes = without_repeats(found);
+            volumes = self
+                .volumes_by(async |config| Ok(VolumeList::of(&probe(&config).await?)))
+                .await?;
         }
         let named = volumes.named(&name);
         match named.0.as_slice() {
@@ -95,11 +89,22 @@ impl Context<'_> {
 
     /// Returns the volumes that any of the user's tokens may read.
     pub async fn volumes(self) -> Result<VolumeList> {
-        let mut volumes = VolumeList::query(&self.config()?).await?;
-        for config in self.further_configs()? {
-            volumes.0.extend(VolumeList::query(&config).await?.0);
-        }
-        Ok(without_repeats(volumes))
+        self.volumes_by(async |config| Ok(VolumeList::query(&config).await?))
+            .await
+    }
+
+    /// Lists the volumes with several tokens at a time, so that their waits for a silent node overlap.
+    async fn volumes_by(self, list: impl AsyncFn(ClientConfig) -> Result<VolumeList>) -> Result<VolumeList> {
+        let configs = [self.config()?].into_iter().chain(self.further_configs()?);
+        let mut volumes = stream::iter(configs)
+            .map(|config| list(config))
+            .buffered(CONCURRENT_TOKENS)
+            .map_ok(|listed| listed.0)
+            .try_concat()
+            .await?;
+        volumes.sort_by_key(|listed| listed.volume);
+        volumes.dedup_by_key(|listed| listed.volume);
+        Ok(VolumeList(volumes))
     }
 
     /// Checks that no volume of the user's tokens has this name, apart from `own`.

@@ -12,7 +12,7 @@ use types::{Membership, NodeName, VolumeId};
 use crate::Context;
 
 /// How many tokens to use at a time. Each takes a connection to every node.
-const CONCURRENT_TOKENS: usize = 16;
+pub(crate) const CONCURRENT_TOKENS: usize = 16;
 
 /// The reports for one token.
 pub struct View {

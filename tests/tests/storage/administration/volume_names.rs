@@ -104,3 +104,26 @@ fn a_rename_works_with_a_zone_down_and_can_be_repeated() {
         name_on(&cluster, 1) == "market"
     });
 }
+
+mod long {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_further_tokens_volume_is_found_on_the_slowest_nodes() {
+        let mut cluster = Cluster::start("slow-names");
+        run(&cluster, "volume clone --name staging").unwrap();
+        cluster.server.stop(ShutdownMode::Fast).unwrap();
+        for az in ["az1", "az2", "az3"].repeat(2) {
+            cluster.add_node(az, &[]);
+        }
+        (0..6).for_each(|node| cluster.pause_node(node));
+        let mut show = command(&cluster, "--volume staging volume show");
+        let shown = thread::spawn(move || outcome(&mut show));
+        // The nodes of the volume answer a second after a quick listing has given up on them.
+        thread::sleep(Duration::from_millis(1500));
+        (0..6).for_each(|node| cluster.resume_node(node));
+        assert!(shown.join().unwrap().unwrap().contains("staging"));
+    }
+}
