@@ -60,6 +60,8 @@ fn missing_for_module(module: &str, major: Option<PgMajor>) -> Option<&'static s
             major == Some(distribution_major()),
             "the distribution's PostgreSQL",
         ),
+        // conda-forge builds its server without it.
+        "needs_icu" => (major.is_some_and(is_in_debian), "a PostgreSQL with ICU"),
         "needs_io_uring" => (has_io_uring(), "io_uring"),
         "needs_postgres_17" => (major >= Some(PgMajor::V17), "PostgreSQL 17 or later"),
         "needs_postgres_18" => (major >= Some(PgMajor::V18), "PostgreSQL 18 or later"),

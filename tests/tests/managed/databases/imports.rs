@@ -130,8 +130,7 @@ fn an_import_is_equal_or_names_the_difference() {
 #[test]
 fn the_roles_of_another_server_do_not_lock_the_supervisor_out() {
     let service = Service::start("imported-roles");
-    let shop = service.create("shop", &["--locale=icu:sv-SE"]);
-    assert_eq!(service.psql(&shop.uri, "SELECT 'z' < 'ä', 'a' < 'B'"), "t|t");
+    let shop = service.create("shop", &[]);
     for command in ["NOSUPERUSER", "NOLOGIN", "RENAME TO other"] {
         assert!(
             service
@@ -290,10 +289,29 @@ mod long {
             "LATIN1|1"
         );
         await_volumes(&service, 1);
-        for locale in ["--locale=xx_XX.UTF-8", "--locale=icu:xx-DE"] {
-            assert_refused(&service, &["create", "other", locale], "invalid locale");
-        }
+        assert_refused(
+            &service,
+            &["create", "other", "--locale=xx_XX.UTF-8"],
+            "invalid locale",
+        );
         assert_eq!(names(&service), ["shop"]);
+    }
+
+    mod needs_icu {
+        use super::*;
+
+        #[test]
+        fn a_known_locale_orders_texts_and_an_unknown_one_is_refused() {
+            let service = Service::start("icu-locales");
+            let shop = service.create("shop", &["--locale=icu:sv-SE"]);
+            assert_eq!(service.psql(&shop.uri, "SELECT 'z' < 'ä', 'a' < 'B'"), "t|t");
+            assert_refused(
+                &service,
+                &["create", "other", "--locale=icu:xx-DE"],
+                "invalid locale",
+            );
+            assert_eq!(names(&service), ["shop"]);
+        }
     }
 
     #[test]

@@ -67,8 +67,7 @@ fn equal_values_of_every_type_conflict() {
     rig.sites[1].execute("CREATE TEMP TABLE shift (a text PRIMARY KEY)");
     rig.sites[0].execute(
         "CREATE TYPE mood AS ENUM ('low', 'high'); CREATE DOMAIN feeling AS mood; CREATE TYPE pair AS (mood mood, n numeric);
-         CREATE TYPE span AS RANGE (subtype = float8); CREATE DOMAIN label AS text; CREATE EXTENSION citext;
-         CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+         CREATE TYPE span AS RANGE (subtype = float8); CREATE DOMAIN label AS text; CREATE EXTENSION citext",
     );
     let oid = |site: &Database| site.value("SELECT 'mood'::regtype::oid");
     assert_ne!(oid(&rig.sites[0]), oid(&rig.sites[1]));
@@ -86,7 +85,6 @@ fn equal_values_of_every_type_conflict() {
         ("bpchar UNIQUE", "'a'", "'a  '"),
         ("jsonb UNIQUE", "'[1.0]'", "'[1]'"),
         ("citext UNIQUE", "'a'", "'A'"),
-        ("text COLLATE caseless UNIQUE", "'a'", "'A'"),
         ("varbit UNIQUE", "'101'", "'101'"),
         ("int UNIQUE NULLS NOT DISTINCT", "NULL", "NULL"),
         ("int4range, EXCLUDE USING gist (v WITH &&)", "'[1,5)'", "'[4,9)'"),
@@ -97,20 +95,40 @@ fn equal_values_of_every_type_conflict() {
         ),
     ];
     for (column, one, other) in cases {
-        rig.sites[0].execute(&format!("DROP TABLE IF EXISTS t; CREATE TABLE t (v {column})"));
-        let [first, second] = [one, other].map(|value| format!("INSERT INTO t VALUES ({value})"));
-        assert_eq!(race(&rig, &first, &second), CONFLICT, "{column}");
-        assert_fails(
-            &mut rig.sites[1].connect(),
-            &second,
-            if column.contains("EXCLUDE") {
-                "23P01"
-            } else {
-                "23505"
-            },
-        );
+        assert_values_conflict(&rig, column, one, other);
     }
     rig.assert_equal();
+}
+
+fn assert_values_conflict(rig: &Rig, column: &str, one: &str, other: &str) {
+    rig.sites[0].execute(&format!("DROP TABLE IF EXISTS t; CREATE TABLE t (v {column})"));
+    let [first, second] = [one, other].map(|value| format!("INSERT INTO t VALUES ({value})"));
+    assert_eq!(race(rig, &first, &second), CONFLICT, "{column}");
+    assert_fails(
+        &mut rig.sites[1].connect(),
+        &second,
+        if column.contains("EXCLUDE") {
+            "23P01"
+        } else {
+            "23505"
+        },
+    );
+}
+
+mod needs_icu {
+    use super::*;
+
+    #[test]
+    fn texts_that_a_collation_finds_equal_conflict() {
+        let rig = Rig::start("sites-collation", 2, "");
+        // The collation gets another OID at the second site.
+        rig.sites[1].execute("CREATE TEMP TABLE shift (a text PRIMARY KEY)");
+        rig.sites[0].execute(
+            "CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+        );
+        assert_values_conflict(&rig, "text COLLATE caseless UNIQUE", "'a'", "'A'");
+        rig.assert_equal();
+    }
 }
 
 #[test]
