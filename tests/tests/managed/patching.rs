@@ -6,7 +6,7 @@ use std::process::Command;
 
 use api::{ComputeState, Event, EventKind, Parameter};
 use deployment::capture;
-use pg_quorum_tests::service::{Options, Service};
+use pg_quorum_tests::service::{Options, Service, connect};
 
 use crate::gateway::assert_contains;
 use crate::pooling::{Clients, pooled};
@@ -124,4 +124,28 @@ fn a_new_minor_release_arrives_by_itself_and_unlogged_rows_stay() {
     assert_eq!(messages(&service, "shop", EventKind::Failover).len(), 1);
     assert_eq!(service.psql(&scratch, "TABLE u"), "7");
     assert_eq!(clients.finish(&uri).failed, []);
+}
+
+/// The restart stops a drained replica when the pools have paused, and the planner as soon as it is idle.
+#[test]
+fn a_restart_succeeds_although_an_old_replica_ends_while_the_pools_pause() {
+    let service = Service::start("patching-slow-pause");
+    service.create("shop", &["--replicas=1"]);
+    let before = service.wait_for_replicas("shop", 1).computes;
+    let mut session = connect(&pooled(&service, "shop").uri);
+    std::thread::scope(|scope| {
+        let restart = scope.spawn(|| service.run(&["restart", "shop"]));
+        while !restart.is_finished() {
+            // On a busy machine, a failover may not wait for it.
+            if session.batch_execute("SELECT pg_sleep(3)").is_err() {
+                session = connect(&pooled(&service, "shop").uri);
+            }
+        }
+    });
+    let after = service.wait_for_replicas("shop", 1).computes;
+    assert!(
+        after
+            .iter()
+            .all(|new| before.iter().all(|old| old.pid != new.pid))
+    );
 }

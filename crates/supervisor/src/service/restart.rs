@@ -147,11 +147,25 @@ impl Service {
                 return Ok(());
             };
             // Its clients could stay for minutes.
-            let _pause = self.pools.pause(&database.record().name).await;
-            self.parts
+            let pause = self.pools.pause(&database.record().name).await;
+            let outcome = self
+                .parts
                 .driver
                 .order(database.volume, drained, Order::Stop)
-                .await?;
+                .await;
+            drop(pause);
+            // The planner also stops it once it is idle, and may have been faster.
+            let is_running = |status: &Status| {
+                Some(
+                    status
+                        .computes
+                        .get(&drained)
+                        .is_some_and(|it| it.phase == Phase::Replica),
+                )
+            };
+            if outcome.is_err() && database.wait(OPERATION_TIMEOUT, is_running).await != Some(false) {
+                return outcome;
+            }
         }
     }
 
