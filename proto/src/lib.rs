@@ -26,6 +26,10 @@ pub const CERTIFICATE_EXPIRY_HEADER: &str = "certificate-expires-at";
 #[doc(hidden)]
 pub const SOURCE_ARCHIVE_HEADER: &str = "from-source-archive";
 
+/// The header of a `GetHealth` reply that says whether the node needs tokens.
+#[doc(hidden)]
+pub const NEEDS_TOKENS_HEADER: &str = "needs-tokens";
+
 /// The headers of `Status` that concern the archive. `segment.proto` describes them.
 #[doc(hidden)]
 pub mod archive_headers {

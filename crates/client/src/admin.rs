@@ -134,6 +134,17 @@ impl NodeAdmin {
         Ok(reply.map(NodeHealth::try_from).transpose()?)
     }
 
+    /// Returns `None` if the node does not answer, or is older than 0.3.0.
+    #[doc(hidden)]
+    pub async fn needs_tokens(&self) -> Option<bool> {
+        let call = async {
+            let reply = self.node.admin().get_health(v1::HealthRequest {}).await?;
+            let header = reply.metadata().get(proto::NEEDS_TOKENS_HEADER);
+            Ok(Response::new(header.map(|value| value == "1")))
+        };
+        self.if_implemented(call).await.ok()??
+    }
+
     /// Returns false if another client has the lock, and `None` if the node does not take part.
     pub(crate) async fn lock_name(&self, name: &VolumeName, holder: Uuid, is_release: bool) -> Option<bool> {
         let request = v1::LockNameRequest {

@@ -8,12 +8,14 @@ use client::{
     ClientConfig, Copies, HealingEvent, Maintenance, NodeReport, SegmentStatus, is_complete_copy,
     locate_volume,
 };
+use futures::future::join_all;
 use quorum::segment::SegmentState;
 use serde::Serialize;
+use tls::Tls;
 use types::{Membership, SegmentId, VolumeId, Way};
 
 use crate::Context;
-use crate::survey::{Survey, View, memberships, missing_copies};
+use crate::survey::{Survey, View, memberships, missing_copies, needs_tokens};
 use crate::text::bytes;
 
 /// How often to check the progress.
@@ -91,7 +93,7 @@ pub async fn run(context: Context<'_>, replace_after: Duration) -> Result<Outcom
         open.retain(|volume, _| outcomes.iter().all(|outcome| outcome.volume != *volume));
         let mut is_waiting = false;
         for (volume, found) in open {
-            let result = match found.changeable() {
+            let result = match found.changeable().await {
                 _ if found.is_healthy() => Ok("healthy".to_owned()),
                 Err(error) => Err(error.context(found.copies.to_string())),
                 Ok(membership) => {
@@ -197,12 +199,20 @@ pub(super) struct FoundVolume<'a> {
 
 impl FoundVolume<'_> {
     /// Returns the membership, or the reason why its members cannot be replaced.
-    pub fn changeable(&self) -> Result<&Membership> {
+    pub async fn changeable(&self) -> Result<&Membership> {
         let membership = self.membership.context("none of its segments can be opened")?;
         ensure!(
             self.has_content(),
             "no segment that answers has content, so its members cannot be replaced"
         );
+        let transport = &self.config.transport;
+        if transport.tls.as_ref().is_some_and(Tls::is_of_a_node) {
+            let answers = join_all(self.reports.iter().map(|report| needs_tokens(report, transport))).await;
+            ensure!(
+                !answers.contains(&Some(true)),
+                "a storage node's certificate cannot change a volume: repeat the command with your own certificate and tokens"
+            );
+        }
         Ok(membership)
     }
 

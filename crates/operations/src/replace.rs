@@ -34,13 +34,18 @@ pub async fn drain(context: Context<'_>, node: &str, is_undone: bool) -> Result<
         format!("no node named {node} answers; for a dead one, use: quorumctl node replace")
     })?;
     let admin = NodeAdmin::new(&report.address, &config.transport)?;
-    admin
-        .set_draining(!is_undone)
-        .await
-        .with_context(|| format!("node {node}"))?;
+    // The mark may take a node's certificate, which cannot move segments. So a repetition with tokens leaves it alone.
+    if is_undone || report.status().is_some_and(|status| !status.is_draining) {
+        admin
+            .set_draining(!is_undone)
+            .await
+            .with_context(|| format!("node {node}"))?;
+    }
     if is_undone {
+        context.progress(format!("{node} takes new segments again"));
         return Ok(Outcomes::default());
     }
+    context.progress(format!("{node} takes no new segments"));
     let survey = Survey::query(context).await?;
     let outcomes = move_all(context, &survey, node, None).await?;
     Ok(Outcomes {
@@ -80,7 +85,10 @@ async fn move_all(
                 .extend(ClientConfig::parse(address).context("--with")?.nodes);
         }
         let mut members = found.membership.into_iter().flat_map(Membership::all_members);
-        let result = match (found.changeable(), members.find(|member| member.node.0 == node)) {
+        let result = match (
+            found.changeable().await,
+            members.find(|member| member.node.0 == node),
+        ) {
             (Ok(membership), Some(old)) => move_member(context, &config, membership, old, with).await,
             (Err(error), old) if old.is_some() || found.membership.is_none() => Err(error),
             _ => continue,

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use client::{
-    ClientConfig, Copies, NodeAdmin, NodeHealth, NodeReport, Transport, VolumeList, further_addresses, probe,
+    ClientConfig, Copies, NodeAdmin, NodeHealth, NodeReport, SegmentStatus, Transport, VolumeList,
+    further_addresses, probe,
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use types::{Membership, NodeName, VolumeId};
+use types::{Membership, NodeName, SegmentMember, VolumeId};
 
 use crate::Context;
 
@@ -32,6 +33,10 @@ impl View {
             })
             .await?,
         );
+        if config.volume.is_none() {
+            let token = config.transport.token.as_ref();
+            drop_partly_hidden(&mut reports, token.and_then(|token| token.volume().ok()));
+        }
         Ok(View { config, reports })
     }
 
@@ -50,6 +55,27 @@ impl View {
             }) => bail!("no storage node answers: {address} {error}"),
             _ => Ok(()),
         }
+    }
+}
+
+/// Leaves out the volumes that only members without a token key show. Their other copies would seem to be lost.
+fn drop_partly_hidden(reports: &mut [NodeReport], permitted: Option<VolumeId>) {
+    let nodes = reports.iter().filter_map(NodeReport::status);
+    let hiding = Vec::from_iter(nodes.filter(|node| node.has_other_volumes));
+    let is_hidden = |member: &SegmentMember| {
+        let mut nodes = hiding.iter();
+        nodes.any(|node| node.node == member.node && node.segment(member.segment).is_none())
+    };
+    let mut hidden = memberships(reports);
+    hidden.retain(|volume, membership| Some(*volume) != permitted && membership.all_members().any(is_hidden));
+    let hidden = BTreeSet::from_iter(hidden.into_keys());
+    for node in reports
+        .iter_mut()
+        .filter_map(|report| report.outcome.as_mut().ok())
+    {
+        let is_dropped =
+            |status: &mut SegmentStatus| status.volume.is_some_and(|volume| hidden.contains(&volume));
+        node.has_other_volumes |= node.segments.extract_if(.., is_dropped).count() > 0;
     }
 }
 
@@ -187,4 +213,13 @@ pub async fn health(report: &NodeReport, transport: &Transport) -> Option<NodeHe
         .health()
         .await
         .ok()?
+}
+
+/// Asks only a node that has answered before.
+pub(crate) async fn needs_tokens(report: &NodeReport, transport: &Transport) -> Option<bool> {
+    report.status()?;
+    NodeAdmin::new(&report.address, transport)
+        .ok()?
+        .needs_tokens()
+        .await
 }

@@ -65,6 +65,15 @@ impl Tls {
         expiries.collect()
     }
 
+    /// Whether the certificate is a storage node's.
+    #[doc(hidden)]
+    pub fn is_of_a_node(&self) -> bool {
+        let chain = crate::Certificate::read_all(&self.0.files.certificate).unwrap_or_default();
+        chain
+            .first()
+            .is_some_and(|certificate| certificate.is_for_servers)
+    }
+
     pub(crate) fn server(&self) -> Arc<ServerConfig> {
         self.with_current(|loaded| loaded.server.clone())
     }

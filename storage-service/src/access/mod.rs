@@ -265,6 +265,10 @@ impl Grant {
         servers.filter(|server| self.could_read(Some(server.volume)))
     }
 
+    pub(crate) fn needs_tokens(&self) -> bool {
+        self.access.keys.is_some()
+    }
+
     fn is_for_all_volumes(&self) -> bool {
         self.access.keys.is_none() || self.peer() == Peer::Node
     }

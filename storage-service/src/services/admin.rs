@@ -163,10 +163,13 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::HealthReply>, Status> {
         let (segments, grant) = (Arc::clone(&self.segments), Grant::of(&request)?);
         grant.may_read_any()?;
+        let needs_tokens = u16::from(grant.needs_tokens());
         let health = spawn_blocking(move || node_health(&segments, &grant)).await;
-        health
-            .map(Response::new)
-            .map_err(|panic| Status::internal(panic.to_string()))
+        let mut reply = Response::new(health.map_err(|panic| Status::internal(panic.to_string()))?);
+        reply
+            .metadata_mut()
+            .insert(proto::NEEDS_TOKENS_HEADER, needs_tokens.into());
+        Ok(reply)
     }
 
     /// A token for any volume permits this, because the volume that is to get the name may have none yet.

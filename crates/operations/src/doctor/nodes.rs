@@ -10,7 +10,7 @@ use tls::Expiry;
 use types::NodeName;
 
 use super::finding::{Check, Finding};
-use crate::survey::{Survey, health};
+use crate::survey::{Survey, View, health, needs_tokens};
 use crate::text::bytes;
 
 /// Below a tenth, a node keeps no log for members or an archive that are away.
@@ -49,7 +49,7 @@ pub async fn examine(survey: &Survey, servers: &[ServerReport]) -> Vec<Finding> 
     let silent = nodes.values().filter(is_silent).count();
     let mut findings = [
         disks(&healths),
-        credentials(&expiries, servers),
+        credentials(&expiries, servers, &without_tokens(survey.own()).await),
         versions(&healths, servers),
     ]
     .concat();
@@ -121,7 +121,25 @@ fn disks(healths: &BTreeMap<&NodeName, NodeHealth>) -> Vec<Finding> {
     Finding::ok(Check::Disks, format!("each node has at least {least} % free")).unless(found)
 }
 
-fn credentials(expiries: &[Expiry], servers: &[ServerReport]) -> Vec<Finding> {
+/// Returns the nodes that need no tokens, if others do.
+async fn without_tokens(View { config, reports }: &View) -> Vec<&NodeName> {
+    let answers = join_all(
+        reports
+            .iter()
+            .map(|report| needs_tokens(report, &config.transport)),
+    )
+    .await;
+    let open = reports
+        .iter()
+        .zip(&answers)
+        .filter(|(_, answer)| **answer == Some(false));
+    match answers.contains(&Some(true)) {
+        true => Vec::from_iter(open.filter_map(|(report, _)| Some(&report.status()?.node))),
+        false => Vec::new(),
+    }
+}
+
+fn credentials(expiries: &[Expiry], servers: &[ServerReport], without_tokens: &[&NodeName]) -> Vec<Finding> {
     let Some(first) = expiries.iter().map(|expiry| expiry.at).min() else {
         return vec![Finding::ok(
             Check::Credentials,
@@ -145,6 +163,13 @@ fn credentials(expiries: &[Expiry], servers: &[ServerReport]) -> Vec<Finding> {
                 )
             }),
     );
+    found.extend(without_tokens.iter().map(|node| {
+        Finding::problem(
+            Check::Credentials,
+            format!("{node} needs no tokens, unlike other nodes, so any certificate permits all its volumes"),
+            "set its token_key, and restart it",
+        )
+    }));
     let first = Timestamp(first.saturating_mul(1_000_000));
     Finding::ok(Check::Credentials, format!("the first one expires at {first}")).unless(found)
 }

@@ -142,7 +142,7 @@ fn copies(located: &LocatedVolume) -> Vec<Finding> {
     for zone in QuorumSet::of(&located.membership).indispensable_zones(members.iter()) {
         found.push(problem(
             format!("the loss of zone {zone} would stop commits"),
-            "move a member to another zone: quorumctl node replace NODE --with ADDRESS",
+            "correct the nodes' az, or move a member to another zone: quorumctl node replace NODE --with ADDRESS",
         ));
     }
     let vdl = located

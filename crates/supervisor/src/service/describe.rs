@@ -166,6 +166,11 @@ impl Service {
         if layout.as_ref().is_some_and(Layout::is_over_quota) {
             warnings.insert("the database exceeds its quota, so tables cannot grow: drop or truncate some, or raise the quota".to_owned());
         }
+        for zone in self.parts.volumes.indispensable_zones(record.volume) {
+            warnings.insert(format!(
+                "the loss of zone {zone} would stop commits: a volume needs two nodes in each of three zones"
+            ));
+        }
         let usage = database.meter.lock().usage();
         api::Database {
             volume: record.volume.0,

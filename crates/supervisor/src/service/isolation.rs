@@ -88,7 +88,7 @@ impl Service {
             findings.push(problem(
                 ENCRYPTION_CHECK,
                 "the supervisor has no key for the archive. Unless the nodes have one, whoever reads the archive reads all databases",
-                "begin a new archive with archive_key, give the supervisor --archive-key, and back the key up",
+                "give the supervisor the nodes' key as --archive-key; if they have none, begin a new archive with archive_key, and back the key up",
             ));
         }
         for record in self.all().iter().map(|database| database.record()) {

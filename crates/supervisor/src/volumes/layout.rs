@@ -7,7 +7,7 @@ use api::{Layout, Problem, ShareCopies};
 use client::{LocatedVolume, NodeReport, SplitPlan, set_quota};
 use quorum::QuorumSet;
 use quorum::shares::ZONES;
-use types::{Membership, SegmentMember, Share, ShareCount, VolumeId};
+use types::{AzName, Membership, SegmentMember, Share, ShareCount, VolumeId};
 
 use super::Volumes;
 use crate::decide::growth::Step;
@@ -147,6 +147,15 @@ impl Volumes {
             activity: activity(located, self.0.steps.running(volume)),
             obstacle: self.0.steps.obstacle(volume),
         })
+    }
+
+    /// Returns the zones whose loss would stop commits, as of the last survey.
+    pub(crate) fn indispensable_zones(&self, volume: VolumeId) -> Vec<AzName> {
+        let survey = self.0.last_survey.lock().clone();
+        let located = survey.iter().filter_map(|survey| survey.located.get(&volume));
+        let zones = located
+            .flat_map(|it| QuorumSet::of(&it.membership).indispensable_zones(it.membership.members.iter()));
+        zones.cloned().collect()
     }
 
     /// Returns the quota and the shares as they are now. Opens no segment.

@@ -4,6 +4,7 @@ mod commands;
 mod forwarding;
 mod imports;
 mod long;
+mod nodes;
 mod operations;
 mod sleep;
 mod storage;

@@ -90,6 +90,14 @@ impl Session {
                 };
                 let access = client.send(Method::POST, DATABASES, &body).await?;
                 self.complete_creation(name, lifecycle).await?;
+                let warnings = self.show(name).await.map(|details| details.database.warnings);
+                for warning in warnings
+                    .iter()
+                    .flatten()
+                    .filter(|it| it.starts_with("the loss of zone "))
+                {
+                    eprintln!("quorumctl: warning: {}", super::printable(warning));
+                }
                 self.print_uri(access, *owner, false)
             }
             Request::Branch {
