@@ -11,6 +11,8 @@
 //! counts        0....40    40...60     60....80            the SCL is 80
 //! ```
 //!
+//! If no frame counts, the log is empty, and lies at the lowest position that a file or a frame begins at. The higher ones were cut off.
+//!
 //! The end of the last file may be torn, because it was being written when the process died. A torn tail is cut off. A
 //! damaged place is a hole and not a torn tail if a later frame was written after this place had been synced. Every
 //! other file was synced completely before the next one was begun.
@@ -124,6 +126,8 @@ struct Scanner<'a> {
     open_hole: Option<Hole>,
     /// End of the last record that counts; `None` before the first file.
     cursor: Option<Lsn>,
+    /// The lowest position at which a file or a frame has begun, whether it counts or not.
+    lowest: Lsn,
     last_place: Option<FramePlace>,
     /// Offset in the current file from which frames may not be synced. Everything before it was synced when they were
     /// written.
@@ -184,7 +188,10 @@ pub(super) fn scan(
         disk.sync_dir(dir).map_err(io_error(dir))?;
     }
     scanner.close_last_hole();
-    let cursor = scanner.cursor.unwrap_or(Lsn::INVALID);
+    let mut cursor = scanner.cursor.unwrap_or(Lsn::INVALID);
+    if scanner.scan.places.is_empty() {
+        cursor = cursor.min(scanner.lowest);
+    }
     let mut scan = scanner.scan;
     scan.found.scl = cursor;
     let first_place = scan.places.keys().next().copied().unwrap_or(cursor);
@@ -243,6 +250,7 @@ impl Scanner<'_> {
             },
             open_hole: None,
             cursor: None,
+            lowest: Lsn::MAX,
             last_place: None,
             group_begin: FILE_HEADER_BYTES,
         }
@@ -386,14 +394,14 @@ impl Scanner<'_> {
                 return Ok(true);
             }
         };
-        if self.scan.places.is_empty() {
-            // If older files have been trimmed, the cursor is where the first frame that counts begins.
-            self.cursor = Some(header.begun_at);
-        }
+        self.lowest = self.lowest.min(header.begun_at);
         let mut read_from = FILE_HEADER_BYTES;
         if let Some(&(previous_end, place)) = known.last() {
             self.scan.places.extend(known.iter().copied());
             (self.cursor, read_from) = (self.cursor.max(Some(previous_end)), place.offset as usize);
+        } else if self.scan.places.is_empty() {
+            // If older files have been trimmed, the cursor is where the first frame that counts begins.
+            self.cursor = Some(header.begun_at);
         }
         let bytes = self.read_frames(number, &content, read_from, header.seed, path, !is_last);
         self.cut_torn_tail(&content, bytes, file)?;
@@ -486,6 +494,7 @@ impl Scanner<'_> {
                 }
             };
             self.group_begin = (frame.synced_bytes as usize).clamp(FILE_HEADER_BYTES, offset);
+            self.lowest = self.lowest.min(frame.previous_end);
             if let Some(until) = counts_until(self.history, &header) {
                 let cursor = self.cursor.unwrap_or(frame.previous_end);
                 let mut cursor = self.close_hole(cursor, frame.previous_end);

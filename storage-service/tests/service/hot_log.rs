@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use storage_service::disk::{Disk, QuotaDisk, RealDisk, Room};
-use storage_service::log::frame::{ChecksumSeed, FileHeader, Frame};
+use storage_service::log::frame::{ChecksumSeed, FILE_HEADER_BYTES, FileHeader, Frame};
 use storage_service::log::{Appended, LogRecords};
 use types::{Lsn, SegmentId};
 use uuid::Uuid;
@@ -226,6 +226,24 @@ fn a_log_that_was_cut_to_its_begin_is_readable_when_it_grows_again() {
     let (log, found) = place.open(&history_then);
     assert_eq!((found.scl, found.damage), (kept[0].end, None));
     assert_eq!(log.read(BASE).unwrap(), kept);
+}
+
+/// Each header has the end that the log had when its file was begun. That end may have been cut off since.
+#[test]
+fn a_log_that_was_cut_to_its_begin_ends_there_after_a_restart() {
+    let made = records(4);
+    let place = in_memory(&MachineDisk::default(), FILE_HEADER_BYTES as u64 + 1);
+    let log = place.begin(&history(&[(1, BASE)]));
+    log.append(epoch(1), BASE, &made[..2]);
+    log.append(epoch(1), made[1].end, &made[2..]);
+    drop(log);
+    let cut = history(&[(1, BASE), (2, BASE)]);
+    let (log, found) = place.open(&cut);
+    assert_eq!((found.begin, found.scl, found.damage), (BASE, BASE, None));
+    log.run();
+    assert_eq!(log.append(epoch(2), BASE, &made[..1]), made[0].end);
+    drop(log);
+    assert_eq!(place.open(&cut).0.read(BASE).unwrap(), made[..1]);
 }
 
 /// A write that does not fit is done in part. When there is room again, shorter frames take its place, and then the

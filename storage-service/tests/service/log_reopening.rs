@@ -26,7 +26,7 @@ struct Life {
     dir: TempDir,
     file_bytes: u64,
     epochs: Vec<(u64, Lsn)>,
-    /// The records that count and have not been trimmed. There is always one.
+    /// The records that count and have not been trimmed.
     records: Vec<RawRecord>,
     begin: Lsn,
 }
@@ -52,10 +52,13 @@ fn files(dir: &Path) -> BTreeMap<OsString, Vec<u8>> {
 
 impl Life {
     fn end(&self) -> Lsn {
-        self.records.last().map_or(BASE, |record| record.end)
+        self.records.last().map_or(self.begin, |record| record.end)
     }
 
     fn any_end(&mut self) -> Lsn {
+        if self.records.is_empty() || self.random.chance(20) {
+            return self.begin;
+        }
         self.records[self.random.below(self.records.len())].end
     }
 
@@ -76,7 +79,7 @@ impl Life {
         assert_eq!(self.log.hot.drain(), self.end());
     }
 
-    /// Begins the next epoch at the end of the log or after any record, which may be inside a frame.
+    /// Begins the next epoch at the end of the log, at its start, or after any record, which may be inside a frame.
     fn choose_epoch(&mut self) -> Lsn {
         let at = if self.random.chance(30) {
             self.end()
