@@ -6,23 +6,27 @@
 //!             VOLUME.token
 //! ```
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use client::{ClientConfig, Timeouts, Transport};
 use operations::authority::{Subject, sign_certificate, sign_token};
+use parking_lot::Mutex;
 use pgdata::write_atomically;
-use time::Duration;
+use time::{Duration, OffsetDateTime};
 use tls::{Tls, TlsFiles};
 use token::{Claims, Role, TokenFile};
 use types::VolumeId;
 
 use super::create_private_dir;
-use super::renewal::{Renewed, Terms};
+use super::renewal::{Renewed, Terms, now};
 
 /// Outlasts any restore, and stays clear of the warnings before an expiry.
 const LIFETIME: Duration = Duration::days(90);
+/// Outlasts the preparation of a restore, which opens its token by the path.
+const IDLE_AFTER: Duration = Duration::days(1);
 /// How long to retry while too few nodes answer.
 const QUORUM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
@@ -32,6 +36,8 @@ pub struct NodeAccess {
     directory: PathBuf,
     certificates: Renewed<&'static str, Tls>,
     tokens: Renewed<VolumeId, TokenFile>,
+    /// When each token was last asked for, or else written.
+    used_at: Mutex<BTreeMap<VolumeId, OffsetDateTime>>,
 }
 
 /// Returns the files whose change calls for new credentials.
@@ -39,13 +45,20 @@ pub fn authority_files(authority: &Path) -> [PathBuf; 3] {
     ["ca.pem", "ca.key", "token.key"].map(|name| authority.join(name))
 }
 
+fn token_written(entry: &fs::DirEntry) -> Option<(VolumeId, OffsetDateTime)> {
+    let volume = entry.file_name().to_str()?.strip_suffix(".token")?.parse().ok()?;
+    Some((VolumeId(volume), entry.metadata().ok()?.modified().ok()?.into()))
+}
+
 impl NodeAccess {
     pub fn open(nodes: Vec<String>, authority: Option<PathBuf>, data_dir: &Path) -> Result<NodeAccess> {
         let directory = data_dir.join("credentials");
         create_private_dir(&directory)?;
+        let used_at = fs::read_dir(&directory)?.filter_map(|entry| token_written(&entry.ok()?));
         Ok(NodeAccess {
             nodes,
             authority,
+            used_at: Mutex::new(used_at.collect()),
             directory,
             certificates: Renewed::new(),
             tokens: Renewed::new(),
@@ -75,6 +88,7 @@ impl NodeAccess {
             return Ok(None);
         };
         let terms = Terms::current(LIFETIME, &authority_files(authority));
+        self.used_at.lock().insert(volume, terms.now);
         let issue = || {
             let claims = Claims {
                 volume,
@@ -91,7 +105,15 @@ impl NodeAccess {
         self.tokens.get(volume, &terms, issue).map(Some)
     }
 
+    /// Returns the volumes whose tokens have not been used for a long time.
+    pub fn idle(&self) -> Vec<VolumeId> {
+        let (used_at, limit) = (self.used_at.lock(), now() - IDLE_AFTER);
+        let idle = used_at.iter().filter(|(_, at)| **at < limit);
+        idle.map(|(volume, _)| *volume).collect()
+    }
+
     pub fn forget(&self, volume: VolumeId) {
+        self.used_at.lock().remove(&volume);
         // There is none without TLS.
         drop(fs::remove_file(self.token_path(volume)));
         self.tokens.forget(&volume);

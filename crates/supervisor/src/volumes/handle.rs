@@ -280,7 +280,10 @@ impl Volumes {
     }
 
     pub(super) fn take_in(&self, survey: &Survey) {
-        let gone = self.catalog().update(survey);
+        let mut gone = self.catalog().update(survey);
+        // Tokens are also issued for the volumes of other regions, and by work that a deletion overtakes.
+        let idle = self.0.keys.nodes.idle().into_iter();
+        gone.extend(idle.filter(|volume| !survey.lists(*volume) && self.catalog().get(*volume).is_none()));
         gone.into_iter().for_each(|volume| self.0.keys.forget(volume));
     }
 

@@ -1,13 +1,15 @@
 //! Tests that wait for lifetimes, timeouts or the archive.
 
+use std::fs::File;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use api::{Access, CopyState, State};
 use deployment::capture;
 use pg_quorum_tests::service::{Options, Service, TIMEOUT, connect, flags};
 use pg_quorum_tests::{sql, wait_for};
 use serde_json::Value;
+use uuid::Uuid;
 
 use crate::catalog::support::{
     closing_soon, create_sleeper, failed_checks, names, now, rows, segments, storage, wait_until_closed,
@@ -245,4 +247,30 @@ fn a_creation_that_is_killed_before_its_record_is_saved_can_be_repeated() {
         assert_eq!(service.psql(&access.uri, "SELECT 1"), "1");
     }
     assert_eq!(names(&service).unwrap(), ["shop", "staging"]);
+}
+
+#[test]
+fn unused_tokens_of_volumes_that_are_not_here_are_removed() {
+    let service = Service::start("catalog-tokens");
+    let shop = create_sleeper(&service, "shop");
+    service.kill_supervisor();
+    let directory = service.supervisor.process().data.join("credentials");
+    #[expect(clippy::disallowed_methods, reason = "files have the wall clock's times")]
+    let now = SystemTime::now();
+    let [own, old, recent] = [
+        (shop.volume, 48),
+        (Uuid::from_u128(1), 48),
+        (Uuid::from_u128(2), 12),
+    ]
+    .map(|(volume, hours)| {
+        let path = directory.join(format!("{volume}.token"));
+        let file = File::options().append(true).create(true).open(&path).unwrap();
+        file.set_modified(now - Duration::from_hours(hours)).unwrap();
+        path
+    });
+    service.start_supervisor();
+    wait_for("the old token's removal", TIMEOUT, || !old.exists());
+    assert_eq!(names(&service).unwrap(), ["shop"]);
+    assert!(own.exists() && recent.exists());
+    assert_eq!(rows(&service, &shop), "{1}");
 }
